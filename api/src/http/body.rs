@@ -207,10 +207,6 @@ impl http_body::Body for Body {
                 }
                 Some(Ok(frame.map_data(|bytes| delivery.count(bytes))))
             }
-            (Some(Err(error)), Some(delivery)) => {
-                delivery.count_failure();
-                Some(Err(error))
-            }
             (frame, _) => frame,
         })
     }

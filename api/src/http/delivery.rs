@@ -60,10 +60,6 @@ impl Delivery {
         }
     }
 
-    pub(crate) fn count_failure(&self) {
-        self.response.usage().count_failed_response();
-    }
-
     /// Counts large trailers until they are encoded.
     pub(crate) fn count_trailers(&self, trailers: &mut HeaderMap) {
         count_headers(self.response.running.usage(), trailers);

@@ -8,7 +8,8 @@
 
 use crate::http::connection::{FRAME_BYTES_MAX, HEADER_BYTES_MAX};
 use daemon::frames::{
-    CONTINUATION, DATA, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, TABLE_ENTRIES_MAX,
+    CONTINUATION, DATA, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, SentResets,
+    TABLE_ENTRIES_MAX,
 };
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 
@@ -23,10 +24,11 @@ const LONG_FRAME_BYTES_MIN: usize = 1024;
 /// Memory of a slot, in a queue that has just doubled its capacity.
 const SLOT_BYTES: usize = 512;
 
-/// Counters of the frames that a client sends.
+/// Counters of the frames that a client sends, and of the resets that it gets.
 #[derive(Debug, Default)]
 pub(crate) struct FrameCounters {
     frames: Frames,
+    sent_resets: SentResets,
     newest_stream_with_data: u32,
     short_frames: usize,
     /// DATA frames that are neither short nor full, and the most of them that can have been unread at the same time.
@@ -55,6 +57,11 @@ impl FrameCounters {
         self.frames.trailer_bytes()
     }
 
+    /// Follows the output.
+    pub(crate) fn sent(&mut self, output: &[u8]) {
+        self.sent_resets.count(output);
+    }
+
     /// Counts the medium frames that fit into `unread_bytes` of input. Ordinary clients can send many, but few of those wait at once.
     pub(crate) fn count_queued_frames(&mut self, unread_bytes: usize) {
         let queued = self.medium_frames.min(unread_bytes / LONG_FRAME_BYTES_MIN);
@@ -66,9 +73,9 @@ impl FrameCounters {
         self.frames.table_bytes()
     }
 
-    /// See [`Frames::reset_bytes`].
+    /// See [`Frames::reset_bytes`] and [`SentResets`].
     pub(crate) fn reset_bytes(&self) -> usize {
-        self.frames.reset_bytes()
+        self.frames.reset_bytes() + self.sent_resets.bytes()
     }
 
     /// Memory that h2 may keep for the trailers, DATA frames and large header blocks so far, and for an incomplete block. Only the last

@@ -33,13 +33,24 @@ impl<I> Metered<I> {
         counters.count_queued_frames(self.usage.bytes_since_unread_body());
         self.usage.set_retained_bytes(counters.retained_bytes());
         self.usage.set_table_bytes(counters.table_bytes());
-        self.usage.set_client_reset_bytes(counters.reset_bytes());
+        self.usage.set_reset_bytes(counters.reset_bytes());
         Ok(())
     }
 
-    fn written(&mut self, outcome: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn sent(&mut self, pieces: &[IoSlice<'_>], mut bytes: usize) {
+        self.usage.sent(bytes);
+        let Some(counters) = &mut self.counters else { return };
+        for piece in pieces {
+            let sent_bytes = bytes.min(piece.len());
+            counters.sent(&piece[..sent_bytes]);
+            bytes -= sent_bytes;
+        }
+        self.usage.set_reset_bytes(counters.reset_bytes());
+    }
+
+    fn written(&mut self, pieces: &[IoSlice<'_>], outcome: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = outcome {
-            self.usage.sent(bytes);
+            self.sent(pieces, bytes);
         }
         self.report(outcome)
     }
@@ -64,7 +75,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Metered<I> {
 impl<I: AsyncWrite + Unpin> AsyncWrite for Metered<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.io).poll_write(cx, buf);
-        self.written(outcome)
+        self.written(&[IoSlice::new(buf)], outcome)
     }
 
     fn poll_write_vectored(
@@ -73,7 +84,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for Metered<I> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let outcome = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
-        self.written(outcome)
+        self.written(bufs, outcome)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -240,20 +251,13 @@ mod tests {
         input
     }
 
-    #[tokio::test]
-    async fn reset_streams_count_until_the_connection_ends() {
+    #[test]
+    fn reset_streams_count_until_the_connection_ends() {
         let usage = Arc::new(Usage::default());
         let mut server = Metered::new((), Arc::clone(&usage), true);
         server.received(daemon::frames::PREFACE).unwrap();
         server.received(&cancelled_requests(0..100)).unwrap();
-        let by_client = usage.table_bytes();
-        assert!(by_client >= 100 * 300);
-
-        let failure = Err::<http_body::Frame<bytes::Bytes>, crate::http::BoxError>("the backend has failed".into());
-        let frames = http_body_util::StreamBody::new(futures::stream::iter([failure]));
-        let body = crate::http::Body::boxed(frames).delivered(usage.begin());
-        assert!(http_body_util::BodyExt::collect(body).await.is_err());
-        assert!(usage.table_bytes() > by_client);
+        assert!(usage.table_bytes() >= 100 * 300);
     }
 
     #[test]
@@ -266,5 +270,22 @@ mod tests {
         let full_table = usage.table_bytes();
         server.received(&cancelled_requests(1..1200)).unwrap();
         assert_eq!(usage.table_bytes(), full_table);
+    }
+
+    #[tokio::test]
+    async fn resets_of_the_server_count_unless_ordinary_clients_cause_them() {
+        const RST_STREAM: u8 = 3;
+        // NO_ERROR, PROTOCOL_ERROR, INTERNAL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, REFUSED_STREAM.
+        for (code, resets) in [(0, 0), (1, 1), (2, 1), (3, 1), (5, 0), (7, 0)] {
+            let reset = vec![0, 0, 4, RST_STREAM, 0, 0, 0, 0, 1, 0, 0, 0, code];
+            // The first copy is the payload of the DATA frame.
+            let output = [vec![0, 0, 13, DATA, 0, 0, 0, 0, 1], reset.repeat(2)].concat();
+            let usage = Arc::new(Usage::default());
+            let (io, mut client) = tokio::io::duplex(5);
+            let mut server = Metered::new(io, Arc::clone(&usage), true);
+            let (mut pieces, mut received) = (bytes::Buf::chain(&output[..7], &output[7..]), output.clone());
+            tokio::try_join!(server.write_all_buf(&mut pieces), client.read_exact(&mut received)).unwrap();
+            assert_eq!(usage.reset_bytes(), resets * daemon::frames::RESET_STREAM_BYTES, "{code}");
+        }
     }
 }

@@ -5,7 +5,6 @@
 use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
-use daemon::frames::RESET_STREAM_BYTES;
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -56,8 +55,7 @@ pub(crate) struct Usage {
     /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
     retained_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
-    client_reset_bytes: AtomicUsize,
-    failed_responses: AtomicUsize,
+    reset_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
     close: CancellationToken,
@@ -98,8 +96,7 @@ impl Default for Usage {
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
             table_bytes: AtomicUsize::default(),
-            client_reset_bytes: AtomicUsize::default(),
-            failed_responses: AtomicUsize::default(),
+            reset_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
             close: CancellationToken::new(),
         }
@@ -239,18 +236,13 @@ impl Usage {
         self.table_bytes.store(bytes, Relaxed);
     }
 
-    pub(crate) fn set_client_reset_bytes(&self, bytes: usize) {
-        self.client_reset_bytes.store(bytes, Relaxed);
+    pub(crate) fn set_reset_bytes(&self, bytes: usize) {
+        self.reset_bytes.store(bytes, Relaxed);
     }
 
-    /// Counts a response whose body has failed, which resets its stream.
-    pub(crate) fn count_failed_response(&self) {
-        self.failed_responses.fetch_add(1, Relaxed);
-    }
-
-    /// The most memory that h2 keeps for the streams that the client has reset or whose response has failed.
+    /// The most memory that h2 keeps for the streams that either side has reset.
     pub(crate) fn reset_bytes(&self) -> usize {
-        self.client_reset_bytes.load(Relaxed) + self.failed_responses.load(Relaxed) * RESET_STREAM_BYTES
+        self.reset_bytes.load(Relaxed)
     }
 
     /// The most memory that the HPACK table or the reset streams can keep, whichever is larger. Ordinary clients reach both estimates but

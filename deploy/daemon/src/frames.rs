@@ -1,4 +1,4 @@
-//! Follows the frames that an HTTP/2 client sends, and estimates the memory that h2 keeps for them in its HPACK table and its table of streams.
+//! Follows the frames of an HTTP/2 connection, and estimates the memory that h2 keeps for them in its HPACK table and its table of streams.
 //!
 //! h2 does not copy the values of pseudo-headers such as `:path`, so each entry of the table can keep the whole buffer in which it
 //! arrived. Announcing a smaller table does not help, because h2 shrinks its table only when the client asks for it.
@@ -15,6 +15,12 @@ pub const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 pub const PUSH_PROMISE: u8 = 5;
 pub const CONTINUATION: u8 = 9;
+/// Length of a RST_STREAM frame, which ends with its error code.
+const RESET_FRAME_BYTES: usize = HEAD_BYTES + 4;
+/// Error codes.
+const NO_ERROR: u8 = 0;
+const STREAM_CLOSED: u8 = 5;
+const REFUSED_STREAM: u8 = 7;
 /// The flag of the last frame of a request.
 pub const END_STREAM: u8 = 1;
 /// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
@@ -97,7 +103,7 @@ impl Frames {
         }
         let [length @ .., kind, flags, _, _, _, _] = self.head;
         let [_, _, _, _, _, stream @ ..] = self.head;
-        let payload_bytes = length.into_iter().fold(0_usize, |length, byte| length << 8 | usize::from(byte));
+        let payload_bytes = decode_length(length);
         (self.head_bytes, self.skipped_bytes) = (0, payload_bytes);
         self.count(kind, payload_bytes);
         let head = Head { kind, flags, stream: u32::from_be_bytes(stream) & !(1 << 31), payload_bytes };
@@ -163,6 +169,46 @@ impl Frames {
             self.header_buffers_bytes += self.buffer_bytes.min(gap_bytes * MEMORY_PER_INPUT_BYTE);
         }
     }
+}
+
+/// Counts the streams that a server resets, for a protocol error of the client or because a response has failed.
+#[derive(Debug, Default)]
+pub struct SentResets {
+    /// The first bytes of the next frame.
+    start: [u8; RESET_FRAME_BYTES],
+    start_bytes: usize,
+    /// Bytes until the next frame.
+    skipped_bytes: usize,
+    resets: usize,
+}
+
+impl SentResets {
+    /// Follows the output of the server.
+    pub fn count(&mut self, mut output: &[u8]) {
+        while let Some([first, rest @ ..]) = output.get(self.skipped_bytes..) {
+            (output, self.skipped_bytes) = (rest, 0);
+            self.start[self.start_bytes] = *first;
+            self.start_bytes += 1;
+            let [high, middle, low, kind, .., code] = self.start;
+            if self.start_bytes == HEAD_BYTES && kind != RST_STREAM {
+                (self.start_bytes, self.skipped_bytes) = (0, decode_length([high, middle, low]));
+            } else if self.start_bytes == RESET_FRAME_BYTES {
+                self.start_bytes = 0;
+                // Ordinary clients get these codes, but only for streams that have no response left to send.
+                self.resets += usize::from(!matches!(code, NO_ERROR | STREAM_CLOSED | REFUSED_STREAM));
+            }
+        }
+        self.skipped_bytes -= output.len();
+    }
+
+    /// The most memory that h2 keeps for these streams.
+    pub fn bytes(&self) -> usize {
+        self.resets * RESET_STREAM_BYTES
+    }
+}
+
+fn decode_length(bytes: [u8; 3]) -> usize {
+    bytes.into_iter().fold(0_usize, |length, byte| length << 8 | usize::from(byte))
 }
 
 #[cfg(test)]

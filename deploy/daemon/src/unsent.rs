@@ -53,8 +53,7 @@ pub fn copy_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the trailers that h2 rejects. It would reset the stream without an error of the body, so nothing would count that reset; see
-/// [`RESET_STREAM_BYTES`](crate::frames::RESET_STREAM_BYTES).
+/// Removes the trailers that h2 rejects. It would reset the stream.
 pub fn remove_forbidden_trailers(trailers: &mut HeaderMap) {
     let allowed = trailers.iter().filter(|(name, _)| !CONNECTION_FIELDS.contains(&name.as_str()));
     // A new map, because the old one would keep its capacity.

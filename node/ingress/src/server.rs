@@ -12,7 +12,6 @@ use daemon::Supervisor;
 use daemon::frames::Frames;
 use daemon::tls::Bounded;
 use http::Request;
-use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
 use hyper::service::{Service as _, service_fn};
@@ -30,7 +29,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
-use tokio_util::io::InspectReader;
+use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 
 /// Limits for each of the two ports. Further connections are closed, or replace one of a client that has more.
@@ -160,12 +159,7 @@ async fn serve(
         // Without a body there is no reader, so that a long download does not keep the counters from being reset.
         let reader = for_bodies.as_ref().filter(|_| !request.body().is_end_stream()).map(Unread::reader);
         let request = request.map(|body| SharedBody::new(body, reader));
-        let unread = for_bodies.clone();
-        let count_failure = move |error: hyper::Error| {
-            unread.iter().for_each(Unread::count_failed_response);
-            error
-        };
-        async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await.map(|body| body.map_err(count_failure))) }
+        async move { Ok::<_, Infallible>(forwarder.respond(request, peer).await) }
     });
     if !is_http2 {
         let (stream, backlog) = daemon::backlog::track(stream);
@@ -180,7 +174,8 @@ async fn serve(
     // At the total limits, the connection of another client can cancel either token.
     let close = CancellationToken::new();
     let drain = close.child_token();
-    let stream = InspectReader::new(stream, limit_buffers(unread, shares, drain.clone(), close.clone()));
+    let stream = InspectReader::new(stream, limit_buffers(unread.clone(), shares, drain.clone(), close.clone()));
+    let stream = InspectWriter::new(stream, move |output: &[u8]| unread.count_resets(output));
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;

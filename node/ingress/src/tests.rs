@@ -360,6 +360,46 @@ async fn trailers_of_an_endpoint_that_would_reset_the_stream_are_removed() {
     assert_eq!(sent["x"], "b");
 }
 
+#[tokio::test]
+async fn streams_with_protocol_errors_count_as_reset() {
+    use daemon::frames::{DATA, END_STREAM, HEADERS, PREFACE};
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    const END_HEADERS: u8 = 4;
+    let (informers, Options { https, .. }, _supervisor) = proxy(18150).await;
+    let tls = issue_certificate(&informers, "1");
+    let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
+    let mut stream = until(async || connect().await.ok()).await;
+    let mut input = [PREFACE.to_vec(), vec![0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]].concat();
+    // The server resets 1,000 streams and the client the others. Only their sum reaches the limit.
+    for request in 0..2200_u16 {
+        let [high, low] = (2 * request + 1).to_be_bytes();
+        let is_valid = request >= 1000;
+        // `https`, `/`, and either `GET` or another header.
+        input.extend([0, 0, 3, HEADERS, END_HEADERS | if is_valid { END_STREAM } else { 0 }, 0, 0, high, low]);
+        input.extend([0x87, 0x84, if is_valid { 0x82 } else { 0x95 }]);
+        stream.write_all(&std::mem::take(&mut input)).await.unwrap();
+        loop {
+            let mut head = [0_u8; 9];
+            stream.read_exact(&mut head).await.unwrap();
+            stream.read_exact(&mut vec![0; usize::from(head[2])]).await.unwrap();
+            match head[3] {
+                GOAWAY => {
+                    assert!(request > 2000, "{request}");
+                    return;
+                }
+                DATA | RST_STREAM => break,
+                _ => {}
+            }
+        }
+        if is_valid {
+            input.extend([0, 0, 4, RST_STREAM, 0, 0, 0, high, low, 0, 0, 0, 8]);
+        }
+    }
+    panic!("the server has sent no GOAWAY");
+}
+
 #[test]
 fn routes_are_built_on_a_thread_for_blocking_work() {
     let (started, has_started) = tokio::sync::watch::channel(false);

@@ -4,7 +4,7 @@
 //! between the frames of a body is counted here. Reading ahead into a copy would not help: hyper then lets the client send more.
 
 use bytes::Bytes;
-use daemon::frames::{DATA, HEAD_BYTES, Head, RESET_STREAM_BYTES};
+use daemon::frames::{DATA, HEAD_BYTES, Head, SentResets};
 use parking_lot::Mutex;
 use std::mem::{replace, take};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ struct Counters {
     run_bytes: usize,
     /// Input since the latest DATA frame.
     gap_bytes: usize,
-    failed_responses: usize,
+    sent_resets: SentResets,
 }
 
 impl Unread {
@@ -61,14 +61,14 @@ impl Unread {
         self.0.lock().kept_bytes
     }
 
-    /// Counts a response whose body has failed, which resets its stream.
-    pub(crate) fn count_failed_response(&self) {
-        self.0.lock().failed_responses += 1;
+    /// Counts the resets in the output of the server.
+    pub(crate) fn count_resets(&self, output: &[u8]) {
+        self.0.lock().sent_resets.count(output);
     }
 
-    /// Memory that h2 may keep for the streams of failed responses.
+    /// Memory that h2 may keep for the streams that the server has reset.
     pub(crate) fn reset_bytes(&self) -> usize {
-        self.0.lock().failed_responses * RESET_STREAM_BYTES
+        self.0.lock().sent_resets.bytes()
     }
 
     pub(crate) fn reader(&self) -> Reader {

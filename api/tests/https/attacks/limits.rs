@@ -11,8 +11,10 @@ use daemon::{OnError, Supervisor, TaskKind};
 use http::{Request, Response};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -35,7 +37,18 @@ impl Service for Hello {
     }
 }
 
-async fn listen(ca: &Ca, limits: Limits) -> (SocketAddr, Supervisor) {
+/// Responds with a header of 1 MiB, and adds a permit for each response.
+struct LargeHeader(Semaphore);
+
+impl Service for LargeHeader {
+    async fn serve(self: Arc<Self>, _: Arc<Peer>, _: Request<RequestBody>) -> Response<Body> {
+        self.0.add_permits(1);
+        Response::builder().header("x-large", "x".repeat(1 << 20)).body(Body::full("")).expect("a valid header")
+    }
+}
+
+/// Also returns the tasks of the connections.
+async fn listen(ca: &Ca, limits: Limits, service: Arc<impl Service>) -> (SocketAddr, TaskTracker, Supervisor) {
     let identity = ca.server();
     let material = TlsMaterial { cert_chain_pem: identity.cert_pem.into(), key_pem: identity.key_pem.into() };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -43,20 +56,20 @@ async fn listen(ca: &Ca, limits: Limits) -> (SocketAddr, Supervisor) {
     let acceptor = Acceptor {
         listener,
         tls: Arc::new(ServerTls::new(tls::server_config(&material, &[]).expect("usable"))),
-        service: Arc::new(Hello),
+        service,
         connections: Arc::new(Connections::new(limits)),
         stop: CancellationToken::new(),
         tasks: TaskTracker::new(),
     };
-    let supervisor = Supervisor::new();
+    let (tasks, supervisor) = (acceptor.tasks.clone(), Supervisor::new());
     supervisor.spawn(ACCEPT, acceptor.run());
-    (address, supervisor)
+    (address, tasks, supervisor)
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_input_of_a_stalled_handshake_counts_as_memory() {
     let limits = Limits { unauthenticated_memory_bytes: 4_000, ..Limits::default() };
-    let (address, _supervisor) = listen(&Ca::new("ca"), limits).await;
+    let (address, _, _supervisor) = listen(&Ca::new("ca"), limits, Arc::new(Hello)).await;
     let started = tokio::time::Instant::now();
     let mut stream = TcpStream::connect(address).await.expect("TCP");
     // The first half of a TLS record of 16 KiB.
@@ -70,7 +83,7 @@ async fn the_input_of_a_stalled_handshake_counts_as_memory() {
 async fn many_idle_connections_do_not_block_other_clients() {
     let ca = Ca::new("ca");
     let limits = Limits { connections: CONNECTIONS_MAX, unauthenticated: CONNECTIONS_MAX, ..Limits::default() };
-    let (address, _supervisor) = listen(&ca, limits).await;
+    let (address, _, _supervisor) = listen(&ca, limits, Arc::new(Hello)).await;
     let dial = Dial::new(&ca, None);
     let mut idle = Vec::new();
     for _ in 0..2 * CONNECTIONS_MAX {
@@ -78,6 +91,24 @@ async fn many_idle_connections_do_not_block_other_clients() {
     }
     assert_eq!(dial.connect(address).await.get("/").await.text, "hello");
     assert_eq!(idle[0].read_to_end(&mut Vec::new()).await.unwrap_or_default(), 0, "the first one has been closed");
+}
+
+#[tokio::test]
+async fn a_connection_ends_before_pipelined_requests_queue_many_responses() {
+    const REQUESTS: u32 = 64;
+    // hyper reads this body only after the response.
+    const REQUEST: &[u8] = b"HEAD / HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\nx";
+    let (ca, service) = (Ca::new("ca"), Arc::new(LargeHeader(Semaphore::new(0))));
+    let (address, connections, _supervisor) = listen(&ca, Limits::default(), Arc::clone(&service)).await;
+    let mut stream = Dial::new(&ca, None).tls(address).await.expect("TLS");
+    stream.write_all(&REQUEST.repeat(REQUESTS as usize)).await.expect("sent");
+    connections.close();
+    tokio::select! {
+        biased;
+        _ = service.0.acquire_many(REQUESTS) => panic!("the server has queued all responses"),
+        ended = tokio::time::timeout(Duration::from_secs(20), connections.wait()) => ended.expect("the connection ends"),
+    }
+    assert_ne!(service.0.available_permits(), 0);
 }
 
 /// Reads HTTP/2 frames until a response is complete, and sets `has_goaway` if one of them is a GOAWAY.
