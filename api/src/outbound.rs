@@ -21,6 +21,7 @@ use bytes::Bytes;
 use credentials::Credentials;
 use daemon::Resolver;
 use daemon::tls::Bounded;
+use daemon::yielding::Yielding;
 use futures::future::Either;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -254,7 +255,7 @@ impl Client {
     }
 
     /// Opens a connection that is not shared, for upgrades.
-    pub async fn connect(&self, registry: &Registry) -> Result<Bounded<TlsStream<Io>>, Error> {
+    pub async fn connect(&self, registry: &Registry) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
         self.dial(Some(registry), &self.target.resolve(Some(registry)).await?).await
     }
 
@@ -281,7 +282,7 @@ impl Client {
         &self,
         registry: Option<&Registry>,
         (host, port, node): &Address,
-    ) -> Result<Bounded<TlsStream<Io>>, Error> {
+    ) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
         let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
         let name = ServerName::try_from(self.target.host.clone()).map_err(|error| Error::Config(error.to_string()))?;
         let failed = |source| Error::Dial { address: format!("{host}:{port}"), source };

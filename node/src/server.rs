@@ -438,4 +438,27 @@ mod tests {
             ended = tokio::time::timeout(Duration::from_secs(60), server) => ended.expect("the connection ends"),
         }
     }
+
+    #[tokio::test]
+    async fn the_records_of_a_stranger_are_read_in_several_turns() {
+        let authority = Authority::new();
+        let acceptor = reloading(&authority).acceptor();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let input = vec![0_u8; 8 << 20];
+        let client = async {
+            let mut stream = connect(&authority, None, listener.local_addr().unwrap()).await;
+            stream.write_all(&input).await.unwrap();
+            stream.shutdown().await.unwrap();
+            stream
+        };
+        let server = async {
+            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            let mut buffer = input.clone();
+            // One call reads records until the socket is pending.
+            while let bytes @ 1.. = stream.read(&mut buffer).await.unwrap() {
+                assert!(bytes <= 128 * 1024, "{bytes}");
+            }
+        };
+        let (_stream, ()) = tokio::join!(client, server);
+    }
 }

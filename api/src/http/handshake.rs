@@ -1,7 +1,7 @@
 //! The TLS handshake of a client. Its input counts as memory of the connection until the handshake ends.
 
 use crate::http::usage::{Usage, WorkingBytes};
-use daemon::gather::INPUT_BYTES_MAX;
+use daemon::yielding::Yielding;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -17,34 +17,20 @@ const INPUT_COPIES: usize = 2;
 pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Usage) -> io::Result<TlsStream<Socket>> {
     api_streams::configure(&tcp)?;
     let memory = WorkingBytes::new(Some(usage), 0);
-    tls.accept(Socket { tcp, handshake_memory: Arc::downgrade(&memory), turn_bytes: 0, yields_again: false }).await
+    tls.accept(Socket { tcp: Yielding::new(tcp), handshake_memory: Arc::downgrade(&memory) }).await
 }
 
-/// A TCP stream that counts its input during the handshake, and yields after each [`INPUT_BYTES_MAX`] of input.
-///
-/// `daemon::gather` counts only decrypted content. Key updates have none, but rustls derives new keys for each.
+/// A TCP stream that counts its input during the handshake.
 pub(super) struct Socket {
-    tcp: TcpStream,
+    tcp: Yielding<TcpStream>,
     handshake_memory: Weak<WorkingBytes>,
-    /// Input since a read was last pending.
-    turn_bytes: usize,
-    /// True if the next read must return `Pending`, too. One `Pending` may not make the task yield: if tokio-rustls has already
-    /// decrypted content, it returns that instead, and its caller reads again.
-    yields_again: bool,
 }
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let turn_bytes = std::mem::take(&mut self.turn_bytes);
-        if turn_bytes >= INPUT_BYTES_MAX || self.yields_again {
-            self.yields_again = !self.yields_again;
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buf))?;
         let bytes = buf.filled().len() - before;
-        self.turn_bytes = turn_bytes + bytes;
         if let Some(memory) = self.handshake_memory.upgrade() {
             memory.add(INPUT_COPIES * bytes);
         }
@@ -90,7 +76,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut socket = Socket { tcp, handshake_memory: Weak::new(), turn_bytes: 0, yields_again: false };
+        let mut socket = Socket { tcp: Yielding::new(tcp), handshake_memory: Weak::new() };
         let (input, mut buffer) = (vec![0_u8; 8 << 20], [0_u8; 4096]);
         let receive = async {
             let mut unread_bytes = input.len();

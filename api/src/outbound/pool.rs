@@ -7,6 +7,7 @@ use api_streams::Io;
 use bytes::Bytes;
 use daemon::backlog::{self, Backlog};
 use daemon::tls::Bounded;
+use daemon::yielding::Yielding;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
@@ -70,7 +71,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn new(address: Address, stream: Bounded<TlsStream<Io>>) -> hyper::Result<Self> {
+    pub(super) async fn new(address: Address, stream: Bounded<TlsStream<Yielding<Io>>>) -> hyper::Result<Self> {
         let (stream, backlog) = backlog::track(stream);
         let (sender, driver) = handshake(TokioIo::new(stream)).await?;
         Ok(Self { address, sender, driver: Some(driver.boxed()), backlog })
@@ -132,8 +133,7 @@ mod tests {
     use rustls::pki_types::{PrivateKeyDer, ServerName};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    #[tokio::test]
-    async fn a_connection_with_an_unsent_request_is_not_pooled() {
+    fn acceptor() -> tokio_rustls::TlsAcceptor {
         let own = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
         let config =
             rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
@@ -145,7 +145,12 @@ mod tests {
                     PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()),
                 )
                 .unwrap();
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+        tokio_rustls::TlsAcceptor::from(Arc::new(config))
+    }
+
+    #[tokio::test]
+    async fn a_connection_with_an_unsent_request_is_not_pooled() {
+        let acceptor = acceptor();
         let address: Address = ("a".to_owned(), 443, None);
         for (header_bytes, is_pooled) in [(1, true), (1 << 20, false)] {
             let (near, far) = tokio::io::duplex(16 << 10);
@@ -167,5 +172,23 @@ mod tests {
             let (_stream, ()) = tokio::join!(server, client);
             assert_eq!(pool.take(&address).is_some(), is_pooled, "{header_bytes}");
         }
+    }
+
+    #[tokio::test]
+    async fn informational_responses_of_a_webhook_are_read_in_several_turns() {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let client = connect(&UNVERIFIED, ServerName::try_from("a").unwrap(), Box::new(near) as Io);
+        let (client, mut server) = tokio::try_join!(client, acceptor().accept(far)).unwrap();
+        let connection = Connection::new(("a".to_owned(), 443, None), client).await.unwrap();
+        let pool = Arc::new(Pool::default());
+        let mut response = pin!(connection.send(Request::default(), &pool));
+        assert!(response.as_mut().now_or_never().is_none());
+        server.write_all(&b"HTTP/1.1 103 Early Hints\r\n\r\n".repeat(10_000)).await.unwrap();
+        server.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        server.flush().await.unwrap();
+        // Renews the budget of this task.
+        tokio::task::yield_now().await;
+        assert!(response.as_mut().now_or_never().is_none(), "one poll has read all responses");
+        assert_eq!(response.await.unwrap().status(), 204);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{Io, headers};
 use bytes::Bytes;
+use daemon::yielding::Yielding;
 use futures::future::{BoxFuture, Fuse, FutureExt};
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body::{Frame, SizeHint};
@@ -45,14 +46,10 @@ pub fn send(io: Io, request: Request<RequestBody>) -> BoxFuture<'static, Result<
     exchange(io, request).boxed()
 }
 
-async fn exchange(io: Io, mut request: Request<RequestBody>) -> Result<Reply, Error> {
-    // hyper skips informational responses until a read is pending. Using up the budget of the task causes that, so other tasks can run.
-    hyper::ext::on_informational(&mut request, |_| {
-        let _ = tokio::task::coop::consume_budget().now_or_never();
-    });
+async fn exchange(io: Io, request: Request<RequestBody>) -> Result<Reply, Error> {
     let wants_upgrade = headers::upgrade(request.headers()).is_some();
-    let handshake =
-        hyper::client::conn::http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(io));
+    let io = TokioIo::new(Yielding::new(io));
+    let handshake = hyper::client::conn::http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(io);
     let (mut sender, connection) = handshake.await?;
     let mut connection = connection.with_upgrades().boxed().fuse();
     let mut response = drive(&mut connection, sender.send_request(request)).await?;

@@ -184,6 +184,20 @@ async fn a_flood_of_informational_responses_is_read_in_several_turns() {
     assert!(matches!(reply.await, Ok(Reply::Response(response)) if response.status() == http::StatusCode::NO_CONTENT));
 }
 
+#[tokio::test]
+async fn a_long_chunk_size_is_read_in_several_turns() {
+    let (mut pod, backend) = pipe();
+    let mut reply = client::send(backend, Request::default());
+    assert!((&mut reply).now_or_never().is_none());
+    pod.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await.unwrap();
+    let Ok(Reply::Response(mut response)) = reply.await else { panic!("no response") };
+    pod.write_all(&b"0".repeat(900_000)).await.unwrap();
+    pod.write_all(b"1\r\nx\r\n").await.unwrap();
+    let mut frame = http_body_util::BodyExt::frame(response.body_mut());
+    assert!((&mut frame).now_or_never().is_none(), "one poll has read all digits");
+    assert_eq!(frame.await.unwrap().unwrap().into_data().unwrap(), "x");
+}
+
 #[test]
 fn the_handshake_matches_the_example_of_the_rfc() {
     let (key, version) = (("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="), ("sec-websocket-version", "13"));

@@ -1,6 +1,7 @@
 //! TLS clients with their own checks of certificates.
 
 use daemon::tls::Bounded;
+use daemon::yielding::Yielding;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -39,8 +40,9 @@ pub async fn connect<IO: AsyncRead + AsyncWrite + Unpin>(
     connector: &TlsConnector,
     name: ServerName<'static>,
     io: IO,
-) -> io::Result<Bounded<TlsStream<IO>>> {
-    TlsConnector::from(Arc::new(limit_tickets(connector.config()))).connect(name, io).await.map(Bounded::new)
+) -> io::Result<Bounded<TlsStream<Yielding<IO>>>> {
+    let connector = TlsConnector::from(Arc::new(limit_tickets(connector.config())));
+    connector.connect(name, Yielding::new(io)).await.map(Bounded::new)
 }
 
 /// A copy of the settings with the limit of session tickets. It counts them, so each connection needs its own.

@@ -15,6 +15,7 @@ pub mod signals;
 pub mod supervisor;
 pub mod tls;
 pub mod unsent;
+pub mod yielding;
 
 pub use resolver::Resolver;
 pub use supervisor::{OnError, Spawner, Supervisor, TaskKind};

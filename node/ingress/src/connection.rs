@@ -4,7 +4,7 @@
 //! `TCP_USER_TIMEOUT` does not help: a short one ends slow uploads, and a long one delays the detection of a lost machine.
 
 use daemon::backlog::Backlog;
-use futures::FutureExt;
+use daemon::yielding::Yielding;
 use hyper_util::client::legacy::connect::{CaptureConnection, Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use std::io::{self, IoSlice};
@@ -31,7 +31,7 @@ pub(crate) struct Claim {
 }
 
 pub(crate) struct Stream {
-    socket: TcpStream,
+    socket: Yielding<TcpStream>,
     /// Counts the claims: each [`Claim`] holds one more strong reference.
     claims: Arc<()>,
     /// The beginning of a blocked write, and the timer of its checks.
@@ -63,13 +63,6 @@ pub(crate) async fn claiming<T>(connection: &CaptureConnection, response: impl F
     (outcome, claim)
 }
 
-/// hyper skips informational responses until a read is pending. Using up the budget of its task causes that, so other tasks can run.
-pub(crate) fn yield_between_informational_responses<B>(request: &mut http::Request<B>) {
-    hyper::ext::on_informational(request, |_| {
-        let _ = tokio::task::coop::consume_budget().now_or_never();
-    });
-}
-
 fn extras(connected: &Connected) -> http::Extensions {
     let mut extras = http::Extensions::new();
     connected.get_extras(&mut extras);
@@ -84,7 +77,7 @@ impl Claim {
 
 impl Stream {
     fn new(socket: TcpStream) -> Self {
-        Self { socket, claims: Arc::new(()), stall: None, backlog: Backlog::default() }
+        Self { socket: Yielding::new(socket), claims: Arc::new(()), stall: None, backlog: Backlog::default() }
     }
 
     /// Ready when a blocked write has to fail.
@@ -133,7 +126,7 @@ impl AsyncWrite for Stream {
             return written;
         }
         ready!(self.poll_stall(context));
-        node_sockets::reset_on_close(&self.socket)?;
+        node_sockets::reset_on_close(self.socket.get_ref())?;
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the endpoint does not read")))
     }
 
@@ -156,6 +149,7 @@ mod tests {
     use hyper_util::client::legacy::Client;
     use hyper_util::client::legacy::connect::capture_connection;
     use hyper_util::rt::TokioExecutor;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -173,16 +167,31 @@ mod tests {
 
     #[tokio::test]
     async fn informational_responses_of_an_endpoint_are_read_in_several_turns() {
-        let (mut endpoint, near) = tokio::io::duplex(1 << 20);
-        let (mut sender, mut connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await.unwrap();
-        let mut request = http::Request::<String>::default();
-        yield_between_informational_responses(&mut request);
-        let mut response = Box::pin(sender.send_request(request));
-        assert!((&mut connection).now_or_never().is_none());
-        endpoint.write_all(&b"HTTP/1.1 103 Early Hints\r\n\r\n".repeat(10_000)).await.unwrap();
-        endpoint.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await.unwrap();
-        assert!((&mut connection).now_or_never().is_none(), "one poll has read all responses");
-        assert_eq!(tokio::try_join!(&mut response, connection).unwrap().0.status(), http::StatusCode::NO_CONTENT);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TokioIo::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap()));
+        let handshake = hyper::client::conn::http1::Builder::new().max_buf_size(8192).handshake(stream);
+        let (mut sender, mut connection) = handshake.await.unwrap();
+        let (mut request, responses) = (http::Request::<String>::default(), Arc::new(AtomicUsize::new(0)));
+        let counter = Arc::clone(&responses);
+        hyper::ext::on_informational(&mut request, move |_| {
+            counter.fetch_add(1, Relaxed);
+        });
+        let response = sender.send_request(request);
+        let endpoint = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            socket.write_all(&b"HTTP/1.1 103 Early Hints\r\n\r\n".repeat(50_000)).await.unwrap();
+            socket.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").await.unwrap();
+            socket
+        };
+        let turns = std::future::poll_fn(|context| {
+            let polled = Pin::new(&mut connection).poll(context);
+            assert!(responses.swap(0, Relaxed) < 5_000);
+            polled
+        });
+        let (_socket, ended) = tokio::join!(endpoint, turns);
+        ended.unwrap();
+        assert_eq!(response.await.unwrap().status(), http::StatusCode::NO_CONTENT);
     }
 
     #[tokio::test]

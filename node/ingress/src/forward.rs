@@ -130,7 +130,6 @@ impl Forwarder {
             let mut attempt = Request::from_parts(request.clone(), body.clone());
             let uri = format!("http://{endpoint}{}{query}", request.uri.path());
             *attempt.uri_mut() = uri.parse().map_err(|_| StatusCode::URI_TOO_LONG)?;
-            connection::yield_between_informational_responses(&mut attempt);
             let connection = capture_connection(&mut attempt);
             let is_connected = || connection.connection_metadata().is_some();
             let response = claiming(&connection, client.request(attempt));

@@ -11,6 +11,7 @@ use crate::{Informers, Options};
 use daemon::Supervisor;
 use daemon::frames::Frames;
 use daemon::tls::Bounded;
+use daemon::yielding::Yielding;
 use http::Request;
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::{http1, http2};
@@ -144,6 +145,7 @@ async fn serve(
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node_sockets::limit_stalls(&stream, STALL_MAX)?;
+    let stream = Yielding::new(stream);
     let (stream, is_http2) = match tls {
         None => (Either::Left(stream), false),
         Some(tls) => {

@@ -3,6 +3,7 @@
 use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
 use daemon::certificates::{ClientVerifier, InvalidCa, check_lengths};
+use daemon::yielding::Yielding;
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -178,8 +179,8 @@ impl Acceptor {
     ///
     /// # Errors
     /// The client does not use TLS, or closed the connection.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        self.tls.accept(stream).await
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<Yielding<TcpStream>>> {
+        self.tls.accept(Yielding::new(stream)).await
     }
 
     /// The user and groups in the client's certificate.

@@ -1,6 +1,7 @@
 //! Serves one connection. gRPC needs HTTP/2; `/metrics` and the other pages are also served over HTTP/1.
 
 use daemon::frames::PREFACE;
+use daemon::yielding::Yielding;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -72,7 +73,7 @@ async fn serve_http1(
         let response = service.handle(request.map(Body::new));
         async move { Ok::<_, Infallible>(response.await) }
     });
-    let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
+    let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(Yielding::new(io)), service));
     if let Some(outcome) = stop.run_until_cancelled(connection.as_mut()).await {
         return Ok(outcome?);
     }

@@ -9,6 +9,7 @@ use crate::files;
 use crate::pki::{ENCRYPTION_FILE, Pki};
 use anyhow::{Context, Result, bail, ensure};
 use daemon::addresses::expendable;
+use daemon::yielding::Yielding;
 use daemon::{OnError, Supervisor, TaskKind};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -199,7 +200,7 @@ impl Admission {
     async fn serve(self: Arc<Self>, connection: TcpStream) -> Result<()> {
         // Read again for each connection, because certificates can be replaced while the port is open.
         let tls = self.tls()?;
-        let connection = tokio::time::timeout(HEADER_TIMEOUT, tls.accept(connection)).await??;
+        let connection = tokio::time::timeout(HEADER_TIMEOUT, tls.accept(Yielding::new(connection))).await??;
         let service = hyper::service::service_fn(move |request| {
             let admission = Arc::clone(&self);
             async move { Ok::<_, Infallible>(admission.respond(request).await) }
