@@ -45,12 +45,10 @@ impl<const MAX: usize> FrameLimit<MAX> {
 }
 
 /// Copies the values out of their input buffer, which the HPACK table of the client's connection would otherwise keep.
+/// The map is replaced too: hyper reuses that of the request, and [`guard_headers`] does not count unused capacity.
 pub fn copy_headers(headers: &mut HeaderMap) {
-    for value in headers.values_mut() {
-        if let Ok(copy) = HeaderValue::from_bytes(value.as_bytes()) {
-            *value = copy;
-        }
-    }
+    let copy = |value: &HeaderValue| HeaderValue::from_bytes(value.as_bytes()).unwrap_or_else(|_| value.clone());
+    *headers = headers.iter().map(|(name, value)| (name.clone(), copy(value))).collect();
 }
 
 /// Removes the trailers that h2 rejects. It would reset the stream.

@@ -400,6 +400,14 @@ async fn streams_with_protocol_errors_count_as_reset() {
     panic!("the server has sent no GOAWAY");
 }
 
+#[tokio::test]
+async fn a_response_keeps_no_capacity_for_removed_headers() {
+    let removed = "Keep-Alive: a\r\n".repeat(90);
+    let (_forwarder, response) = forwarded(&format!("{removed}A: 1\r\nA: 2\r\nContent-Length: 0\r\n\r\n")).await;
+    assert_eq!(response.headers().len(), 3);
+    assert!(response.headers().capacity() < 10, "{}", response.headers().capacity());
+}
+
 #[test]
 fn routes_are_built_on_a_thread_for_blocking_work() {
     let (started, has_started) = tokio::sync::watch::channel(false);
