@@ -1,6 +1,6 @@
 //! Checks a request and rewrites its headers for the backend. Pure.
 
-use http::header::{CONNECTION, COOKIE, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, COOKIE, HOST, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
@@ -9,6 +9,9 @@ use std::net::IpAddr;
 /// Headers that apply to one connection only (RFC 9110, 7.6.1).
 const HOP_BY_HOP: [&str; 7] =
     ["connection", "keep-alive", "proxy-authorization", "proxy-connection", "te", "transfer-encoding", "upgrade"];
+/// Names in the `Trailer` headers of a message. hyper keeps an allocation for each until the body ends, and accepts no more trailers
+/// than this over HTTP/1.1.
+const TRAILER_NAMES_MAX: usize = 100;
 
 /// The connection of a client.
 #[derive(Clone, Copy)]
@@ -60,10 +63,15 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
     Some(host)
 }
 
+/// Also removes `Trailer` if it has more than [`TRAILER_NAMES_MAX`] names.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str).collect::<Vec<_>>().join(",");
     for name in listed.split(',').map(str::trim).chain(HOP_BY_HOP) {
         headers.remove(name);
+    }
+    let names = headers.get_all(TRAILER).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    if names.count() > TRAILER_NAMES_MAX {
+        headers.remove(TRAILER);
     }
 }
 

@@ -409,6 +409,18 @@ async fn a_response_keeps_no_capacity_for_removed_headers() {
 }
 
 #[test]
+fn a_long_list_of_announced_trailers_is_not_forwarded() {
+    for (names, lines, is_kept) in [(3, 2, true), (30_000, 1, false), (90, 90, false)] {
+        let mut headers = http::HeaderMap::new();
+        for _ in 0..lines {
+            headers.append("trailer", "a,".repeat(names).parse().unwrap());
+        }
+        crate::headers::remove_hop_by_hop(&mut headers);
+        assert_eq!(headers.contains_key("trailer"), is_kept, "{lines} lines of {names}");
+    }
+}
+
+#[test]
 fn routes_are_built_on_a_thread_for_blocking_work() {
     let (started, has_started) = tokio::sync::watch::channel(false);
     // This runtime starts threads only for blocking work.
