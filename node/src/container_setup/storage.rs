@@ -45,8 +45,10 @@ pub struct State {
     tokens: Tokens,
     made_at: Option<Instant>,
     made_from: Metadata,
-    /// Names of the ephemeral containers at that time. A new one can mount further volumes.
-    debuggers: BTreeSet<String>,
+    /// Number of ephemeral containers at that time. A new one can mount further volumes.
+    debuggers: usize,
+    /// Names of the volumes at that time.
+    made: BTreeSet<String>,
     /// Names of the volumes that a CSI driver has published.
     published: BTreeSet<String>,
     /// Size of the generated files, by volume.
@@ -73,11 +75,10 @@ impl State {
         self.made_at.is_some()
     }
 
-    /// True if the container uses no volume, or if the volumes were created after it was added to the pod.
+    /// True if all volumes of the container have been created, even if a later update has failed.
     pub(crate) fn is_made_for(&self, debugger: &EphemeralContainer) -> bool {
-        let uses_none = debugger.volume_mounts.as_ref().is_none_or(Vec::is_empty)
-            && debugger.volume_devices.as_ref().is_none_or(Vec::is_empty);
-        uses_none || self.debuggers.contains(&debugger.name)
+        debugger.volume_mounts.iter().flatten().all(|mount| self.made.contains(&mount.name))
+            && debugger.volume_devices.iter().flatten().all(|device| self.made.contains(&device.name))
     }
 }
 
@@ -103,7 +104,7 @@ impl ContainerSetup {
             Some(left) => !left.is_zero() && state.made_from == metadata(pod),
             None => state.is_made(),
         };
-        let debuggers: BTreeSet<String> = ephemeral::all(pod).map(|one| one.name.clone()).collect();
+        let debuggers = ephemeral::all(pod).count();
         let is_complete = state.is_made() && state.debuggers == debuggers;
         if is_current && is_complete {
             return Ok(());
@@ -196,6 +197,7 @@ impl ContainerSetup {
             return Err(first);
         }
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
+        state.made = volumes_by_name(pod).into_keys().map(str::to_owned).collect();
         Ok(())
     }
 
@@ -391,6 +393,23 @@ mod tests {
         );
         setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
         assert_eq!(fs::read(volume_folder(root.path(), "u1", "downward-api", "d").join("name")).unwrap(), b"p");
+    }
+
+    #[tokio::test]
+    async fn an_ephemeral_container_does_not_wait_for_volumes_that_the_pod_already_uses() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let volumes = json!([{"name": "cm", "configMap": {"name": "missing"}}, {"name": "e", "emptyDir": {}}]);
+        let mut pod = pod(volumes, json!([{"name": "e", "mountPath": "/e"}]));
+        let mut state = State::default();
+        setup.ensure_volumes(&pod, &[], &mut state).await.unwrap();
+        let debuggers: [EphemeralContainer; 2] = ["e", "cm"].map(|name| {
+            serde_json::from_value(json!({"name": name, "volumeMounts": [{"name": name, "mountPath": "/v"}]})).unwrap()
+        });
+        pod.spec.as_mut().unwrap().ephemeral_containers = Some(debuggers.to_vec());
+        setup.ensure_volumes(&pod, &[], &mut state).await.unwrap_err();
+        assert_eq!(debuggers.map(|one| state.is_made_for(&one)), [true, false]);
     }
 
     #[tokio::test]
