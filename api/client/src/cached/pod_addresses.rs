@@ -4,13 +4,14 @@ use super::Cached;
 use k8s_openapi::api::core::v1::{Pod, PodIP};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
 use std::net::IpAddr;
 
 /// The identity, phase and addresses of a pod.
 #[derive(Clone, Debug, Deserialize)]
 pub struct PodAddresses {
+    #[serde(deserialize_with = "identity")]
     metadata: ObjectMeta,
     status: Option<Status>,
 }
@@ -34,12 +35,7 @@ impl PodAddresses {
     }
 }
 
-impl Cached for PodAddresses {
-    fn trim(&mut self) {
-        let ObjectMeta { namespace, name, uid, resource_version, .. } = std::mem::take(&mut self.metadata);
-        self.metadata = ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() };
-    }
-}
+impl Cached for PodAddresses {}
 
 impl Resource for PodAddresses {
     type DynamicType = ();
@@ -67,5 +63,35 @@ impl Resource for PodAddresses {
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
+    }
+}
+
+/// Decodes the identity and skips all other metadata. The `managedFields` of one pod can take 30 MB when decoded.
+fn identity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Identity {
+        namespace: Option<String>,
+        name: Option<String>,
+        uid: Option<String>,
+        resource_version: Option<String>,
+    }
+    let Identity { namespace, name, uid, resource_version } = Identity::deserialize(deserializer)?;
+    Ok(ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_identity_in_the_metadata_of_a_pod_is_decoded() {
+        let identity = json!({"namespace": "n", "name": "p", "uid": "u", "resourceVersion": "7"});
+        let mut pod = json!({"metadata": identity});
+        pod["metadata"]["labels"] = json!({"a": "b"});
+        pod["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:spec": {}}}]);
+        let decoded: PodAddresses = serde_json::from_value(pod).unwrap();
+        assert_eq!(json!(decoded.metadata), identity);
     }
 }
