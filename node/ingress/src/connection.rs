@@ -14,15 +14,20 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Interval, interval_at};
-use tower::util::MapResponse;
+use tower::util::{BoxCloneSyncService, MapResponse};
 
 /// Time for which a write may block while the connection has a [`Claim`].
 const STALL_MAX: Duration = Duration::from_secs(300);
 /// Time between two checks of a blocked write.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// Open connections of one [`Connector`] that may be reused. Further ones serve one request. hyper limits idle connections only per
+/// endpoint, and each port of a pod can be one.
+const REUSABLE_MAX: usize = 4096;
 
-pub(crate) type Connector = MapResponse<HttpConnector, fn(TokioIo<TcpStream>) -> TokioIo<Stream>>;
+pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, ConnectError>;
+type ConnectError = <HttpConnector as tower::Service<http::Uri>>::Error;
 
 /// Marks a connection as used by a request or WebSocket until it is dropped.
 #[derive(Default)]
@@ -37,10 +42,15 @@ pub(crate) struct Stream {
     /// The beginning of a blocked write, and the timer of its checks.
     stall: Option<(Instant, Interval)>,
     backlog: Backlog,
+    /// `None` above [`REUSABLE_MAX`].
+    reuse: Option<OwnedSemaphorePermit>,
 }
 
 pub(crate) fn connector(http: HttpConnector) -> Connector {
-    Connector::new(http, |socket: TokioIo<TcpStream>| TokioIo::new(Stream::new(socket.into_inner())))
+    let reusable = Arc::new(Semaphore::new(REUSABLE_MAX));
+    Connector::new(MapResponse::new(http, move |socket: TokioIo<TcpStream>| {
+        TokioIo::new(Stream::new(socket.into_inner(), reusable.try_acquire_owned().ok()))
+    }))
 }
 
 /// Waits for a response, and claims the connection of its request as soon as it has one.
@@ -76,8 +86,8 @@ impl Claim {
 }
 
 impl Stream {
-    fn new(socket: TcpStream) -> Self {
-        Self { socket: Yielding::new(socket), claims: Arc::new(()), stall: None, backlog: Backlog::default() }
+    fn new(socket: TcpStream, reuse: Option<OwnedSemaphorePermit>) -> Self {
+        Self { socket: Yielding::new(socket), claims: Arc::new(()), stall: None, backlog: Backlog::default(), reuse }
     }
 
     /// Ready when a blocked write has to fail.
@@ -95,7 +105,11 @@ impl Stream {
 
 impl Connection for Stream {
     fn connected(&self) -> Connected {
-        Connected::new().extra(Arc::downgrade(&self.claims)).extra(self.backlog.clone())
+        let connected = Connected::new().extra(Arc::downgrade(&self.claims)).extra(self.backlog.clone());
+        if self.reuse.is_none() {
+            connected.poison();
+        }
+        connected
     }
 }
 
@@ -149,15 +163,17 @@ mod tests {
     use hyper_util::client::legacy::Client;
     use hyper_util::client::legacy::connect::capture_connection;
     use hyper_util::rt::TokioExecutor;
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tower::ServiceExt;
 
     #[tokio::test(start_paused = true)]
     async fn only_a_claimed_connection_may_stall_for_long() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for (is_claimed, limit) in [(false, CHECK_PERIOD), (true, STALL_MAX)] {
-            let mut stream = Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+            let mut stream = Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), None);
             let _claim = is_claimed.then(|| Claim::of(&stream.connected()));
             let start = Instant::now();
             std::future::poll_fn(|context| stream.poll_stall(context)).await;
@@ -168,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn informational_responses_of_an_endpoint_are_read_in_several_turns() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TokioIo::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap()));
+        let stream = TokioIo::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), None));
         let handshake = hyper::client::conn::http1::Builder::new().max_buf_size(8192).handshake(stream);
         let (mut sender, mut connection) = handshake.await.unwrap();
         let (mut request, responses) = (http::Request::<String>::default(), Arc::new(AtomicUsize::new(0)));
@@ -216,5 +232,31 @@ mod tests {
             assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);
             open.push((claim, socket));
         }
+    }
+
+    #[tokio::test]
+    async fn a_pool_keeps_a_limited_number_of_connections_to_all_endpoints() {
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+        let connector = connector(HttpConnector::new());
+        let mut others = Vec::new();
+        for _ in 0..4096 {
+            others.push(connector.clone().oneshot(url.clone()).await.unwrap());
+            // A reset frees the local port at once.
+            node_sockets::reset_on_close(&listener.accept().await.unwrap().0).unwrap();
+        }
+        let client: Client<_, String> = Client::builder(TokioExecutor::new()).build(connector);
+        let endpoint = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            socket.read_to_end(&mut Vec::new()).await.unwrap();
+        };
+        let (response, closed) = tokio::join!(client.get(url), tokio::time::timeout(Duration::from_secs(60), endpoint));
+        assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);
+        closed.expect("a further connection is closed after its response");
+        drop(others);
     }
 }
