@@ -83,7 +83,7 @@ impl<S: Service> Acceptor<S> {
                         entry.usage().hold(2 * chain.iter().map(|certificate| certificate.len()).sum::<usize>());
                         let peer = Arc::new(Peer::accepted(address, chain, Arc::clone(entry.usage())));
                         entry.set_peer(&peer);
-                        connection::serve(stream, peer, service, stop).await;
+                        connection::serve(stream, peer, entry.throttle(), service, stop).await;
                     }
                     Ok(Err(error)) => {
                         metrics::tls_handshake_error();

@@ -6,6 +6,7 @@ use crate::http::handshake::Socket;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::records::Records;
+use crate::http::throttle::Throttle;
 use crate::http::unauthenticated::Unauthenticated;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
@@ -83,6 +84,7 @@ pub trait Service: Send + Sync + 'static {
 pub(super) async fn serve<S: Service>(
     stream: TlsStream<Socket>,
     peer: Arc<Peer>,
+    mut throttle: Throttle,
     service: Arc<S>,
     stop: CancellationToken,
 ) {
@@ -130,7 +132,8 @@ pub(super) async fn serve<S: Service>(
             .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
             .keep_alive_interval(Duration::from_secs(PING_INTERVAL_SECONDS))
             .keep_alive_timeout(Duration::from_secs(PING_TIMEOUT_SECONDS));
-        drive(builder.serve_connection(TokioIo::new(output.clone()), handler), &output, &peer, &stop).await
+        drive(builder.serve_connection(TokioIo::new(output.clone()), handler), &output, &peer, &mut throttle, &stop)
+            .await
     } else {
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder
@@ -142,10 +145,11 @@ pub(super) async fn serve<S: Service>(
         let io = TokioIo::new(io);
         let handler =
             service_fn(move |request: Request<hyper::body::Incoming>| backlog.clone().admit(handler.call(request)));
-        let outcome = drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &stop).await;
+        let outcome =
+            drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &mut throttle, &stop).await;
         let upgraded = upgraded.lock().take();
         match upgraded {
-            Some(session) if outcome.is_ok() => drive(session, &output, &peer, &stop).await,
+            Some(session) if outcome.is_ok() => drive(session, &output, &peer, &mut throttle, &stop).await,
             _ => outcome,
         }
     };
@@ -223,6 +227,7 @@ async fn drive(
     connection: impl Drive,
     output: &Gathered<Metered<Records<Socket>>>,
     peer: &Peer,
+    throttle: &mut Throttle,
     stop: &CancellationToken,
 ) -> Result<(), BoxError> {
     let mut connection = pin!(connection);
@@ -230,7 +235,8 @@ async fn drive(
     let mut has_yielded = false;
     let usage = &*peer.usage;
     loop {
-        let turn = std::future::poll_fn(|cx| poll_turn(cx, connection.as_mut(), output, usage, &mut has_yielded));
+        let turn =
+            std::future::poll_fn(|cx| poll_turn(cx, connection.as_mut(), output, usage, throttle, &mut has_yielded));
         tokio::select! {
             biased;
             outcome = turn => return outcome,
@@ -293,6 +299,7 @@ fn poll_turn(
     connection: Pin<&mut impl Drive>,
     output: &Gathered<Metered<Records<Socket>>>,
     usage: &Usage,
+    throttle: &mut Throttle,
     has_yielded: &mut bool,
 ) -> Poll<Result<(), BoxError>> {
     let is_shared = usage.running() > 1;
@@ -301,7 +308,15 @@ fn poll_turn(
         cx.waker().wake_by_ref();
         return Poll::Pending;
     }
-    output.poll_turn(cx, |cx| connection.poll(cx).map_err(Into::into))
+    let input_limit = throttle.input_limit(cx);
+    throttle.charge(|| {
+        output.poll_turn(cx, |cx| {
+            if let Some(bytes) = input_limit {
+                output.pause_input_after(bytes);
+            }
+            connection.poll(cx).map_err(Into::into)
+        })
+    })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use crate::auth::user::MASTERS;
 use crate::http::peer::Peer;
+use crate::http::throttle::{Budgets, Throttle};
 use crate::http::usage::Usage;
 use crate::metrics;
 use daemon::addresses::network;
@@ -45,6 +46,7 @@ pub const HANDSHAKES_PER_ADDRESS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 pub struct Connections {
     limits: Limits,
     table: Mutex<Table>,
+    budgets: Arc<Budgets>,
 }
 
 /// The limits of a table; the constants above are the defaults.
@@ -108,7 +110,7 @@ impl Default for Limits {
 
 impl Connections {
     pub fn new(limits: Limits) -> Self {
-        Self { limits, table: Mutex::default() }
+        Self { limits, ..Self::default() }
     }
 
     /// Adds a connection that begins its handshake.
@@ -133,6 +135,7 @@ impl Connections {
     /// The limits for unauthenticated connections come first, and closed connections do not count.
     /// Otherwise a stranger could exceed the limits for all clients with many addresses, each of which uses less than a user.
     pub(crate) fn enforce(&self) {
+        self.budgets.remove_unused();
         let table = self.table.lock();
         let excess = |count: usize, max: usize| if count > max { count - max + max / SPARE_PART } else { 0 };
         let open = || table.open.values().filter(|open| !open.usage.is_closed());
@@ -267,6 +270,10 @@ impl Entry {
     /// The counters of the connection.
     pub(crate) fn usage(&self) -> &Arc<Usage> {
         &self.usage
+    }
+
+    pub(super) fn throttle(&self) -> Throttle {
+        Throttle::new(Arc::clone(&self.connections.budgets), self.address, Arc::clone(&self.usage))
     }
 
     /// Records the client for [`Connections::close_peers`].

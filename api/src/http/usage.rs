@@ -50,6 +50,7 @@ pub(crate) struct Usage {
     unauthenticated_bytes: AtomicUsize,
     /// All bytes that arrived.
     received_bytes: AtomicUsize,
+    sent_bytes: AtomicUsize,
     /// The `since` of each [`UnreadBody`].
     unread_bodies: Mutex<Vec<usize>>,
     /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
@@ -93,6 +94,7 @@ impl Default for Usage {
             input_bytes: AtomicUsize::default(),
             unauthenticated_bytes: AtomicUsize::default(),
             received_bytes: AtomicUsize::default(),
+            sent_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
             table_bytes: AtomicUsize::default(),
@@ -266,7 +268,16 @@ impl Usage {
 
     /// Counts bytes that TLS accepted for sending.
     pub(crate) fn sent(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes, Relaxed);
         self.consumed(bytes / SENT_PER_ACKNOWLEDGED_BYTE);
+    }
+
+    pub(crate) fn received_bytes(&self) -> usize {
+        self.received_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.sent_bytes.load(Relaxed)
     }
 
     /// Subtracts received bytes that no longer belong to an incomplete request.

@@ -10,7 +10,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// Content of a full TLS record.
 pub const RECORD_BYTES: usize = 16 * 1024;
@@ -33,6 +33,8 @@ struct Output<I> {
     bytes_max: usize,
     /// Input that may still be read within this turn.
     input_bytes_left: usize,
+    /// See [`Gathered::pause_input_after`].
+    bytes_until_pause: Option<usize>,
 }
 
 impl<I> Clone for Gathered<I> {
@@ -46,7 +48,15 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
     /// HTTP/1.1 passes 0, because hyper has a buffer for it.
     pub fn new(io: I, bytes_max: usize) -> Self {
         let input_bytes_left = INPUT_BYTES_MAX;
-        let output = Output { io, bytes: Vec::new(), sent: 0, is_dirty: false, bytes_max, input_bytes_left };
+        let output = Output {
+            io,
+            bytes: Vec::new(),
+            sent: 0,
+            is_dirty: false,
+            bytes_max,
+            input_bytes_left,
+            bytes_until_pause: None,
+        };
         Self(Arc::new(Mutex::new(output)))
     }
 
@@ -64,8 +74,14 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
         }
     }
 
+    /// Makes the reads of the current turn pending after exactly this many bytes. The caller must wake the task to continue.
+    pub fn pause_input_after(&self, bytes: usize) {
+        self.0.lock().bytes_until_pause = Some(bytes);
+    }
+
     fn begin_turn(&self) {
-        self.0.lock().input_bytes_left = INPUT_BYTES_MAX;
+        let mut output = self.0.lock();
+        (output.input_bytes_left, output.bytes_until_pause) = (INPUT_BYTES_MAX, None);
     }
 
     /// Sends the bytes that were written since the last call. Pending while the peer does not read.
@@ -143,6 +159,15 @@ impl<I: AsyncWrite + Unpin> Output<I> {
 impl<I: AsyncRead + Unpin> AsyncRead for Gathered<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut output = self.0.lock();
+        if let Some(bytes) = output.bytes_until_pause {
+            if bytes == 0 {
+                return Poll::Pending;
+            }
+            let mut limited = (&mut output.io).take(bytes as u64);
+            let outcome = Pin::new(&mut limited).poll_read(cx, buf);
+            output.bytes_until_pause = usize::try_from(limited.limit()).ok();
+            return outcome;
+        }
         if output.input_bytes_left == 0 {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -323,5 +348,17 @@ mod tests {
         let mut read = [0; 5];
         gathered.read_exact(&mut read).await.expect("it was sent");
         assert_eq!(&read, b"hello");
+    }
+
+    #[tokio::test]
+    async fn paused_input_continues_in_the_next_turn() {
+        let (near, mut far) = tokio::io::duplex(64);
+        let (mut stream, mut buffer) = (Gathered::new(near, 0), [0; 64]);
+        far.write_all(b"12345").await.unwrap();
+        stream.pause_input_after(2);
+        assert_eq!(stream.read(&mut buffer).await.unwrap(), 2);
+        assert!(stream.read(&mut buffer).now_or_never().is_none());
+        stream.begin_turn();
+        assert_eq!(stream.read(&mut buffer).await.unwrap(), 3);
     }
 }

@@ -9,6 +9,7 @@ use api::http::tls::{self, ServerTls, TlsMaterial};
 use api::http::{Body, Peer, RequestBody};
 use daemon::{OnError, Supervisor, TaskKind};
 use http::{Request, Response};
+use rustix::time::{ClockId, clock_gettime};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,33 @@ async fn a_connection_ends_before_pipelined_requests_queue_many_responses() {
         ended = tokio::time::timeout(Duration::from_secs(20), connections.wait()) => ended.expect("the connection ends"),
     }
     assert_ne!(service.0.available_permits(), 0);
+}
+
+/// Takes 200 ms of CPU time per request. With HTTP/1.1 it runs in the task of the connection, as the parser does.
+struct Expensive;
+
+impl Service for Expensive {
+    async fn serve(self: Arc<Self>, _: Arc<Peer>, _: Request<RequestBody>) -> Response<Body> {
+        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time");
+        let end = cpu_time() + Duration::from_millis(200);
+        while cpu_time() < end {}
+        Response::new(Body::full(""))
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_with_expensive_requests_gets_only_a_share_of_the_cpu_time() {
+    let ca = Ca::new("ca");
+    let (address, _, _supervisor) = listen(&ca, Limits::default(), Arc::new(Expensive)).await;
+    let request = format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(5000));
+    let start = tokio::time::Instant::now();
+    for _ in 0..6 {
+        let mut stream = Dial::new(&ca, None).tls(address).await.expect("TLS");
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        stream.read_u8().await.expect("a response");
+    }
+    // A lower bound, which holds on every machine.
+    assert!(start.elapsed() >= Duration::from_secs(3), "{:?}", start.elapsed());
 }
 
 /// Reads HTTP/2 frames until a response is complete, and sets `has_goaway` if one of them is a GOAWAY.
