@@ -13,6 +13,8 @@ const HOP_BY_HOP: [&str; 9] = [
     "transfer-encoding",
     "upgrade",
 ];
+/// Further names in `Connection` are ignored. Each lookup can compare all headers, if the sender chose names with the same hash.
+const CONNECTION_NAMES_MAX: usize = 100;
 
 /// The items of a header that is a list with commas.
 pub fn items(headers: &HeaderMap, name: impl AsHeaderName) -> impl Iterator<Item = &str> {
@@ -33,7 +35,7 @@ pub fn upgrading(protocol: HeaderValue) -> HeaderMap {
 /// The headers without those of the connection.
 pub fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     let mut kept = headers.clone();
-    for name in items(headers, CONNECTION).chain(HOP_BY_HOP) {
+    for name in items(headers, CONNECTION).take(CONNECTION_NAMES_MAX).chain(HOP_BY_HOP) {
         kept.remove(name);
     }
     if headers.contains_key(TRANSFER_ENCODING) {

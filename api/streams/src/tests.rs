@@ -214,3 +214,10 @@ fn headers_of_the_connection_and_upgrades_to_http_2_are_not_forwarded() {
     assert_eq!(forwarded("websocket"), map(&[("connection", "Upgrade"), ("upgrade", "websocket"), ("x", "2")]));
     assert_eq!(forwarded("websocket, h2c"), map(&[("x", "2")]));
 }
+
+#[test]
+fn only_the_first_names_of_a_long_connection_header_are_looked_up() {
+    let listed = "a,".repeat(99) + "x,y";
+    let all = map(&[("connection", listed.as_str()), ("x", "1"), ("y", "2"), ("upgrade", "h2c")]);
+    assert_eq!(headers::end_to_end(&all), map(&[("y", "2")]));
+}

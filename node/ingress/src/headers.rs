@@ -12,6 +12,8 @@ const HOP_BY_HOP: [&str; 7] =
 /// Names in the `Trailer` headers of a message. hyper keeps an allocation for each until the body ends, and accepts no more trailers
 /// than this over HTTP/1.1.
 const TRAILER_NAMES_MAX: usize = 100;
+/// Further names in `Connection` are ignored. Each lookup can compare all headers, if the sender chose names with the same hash.
+const CONNECTION_NAMES_MAX: usize = 100;
 
 /// The connection of a client.
 #[derive(Clone, Copy)]
@@ -66,7 +68,7 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
 /// Also removes `Trailer` if it has more than [`TRAILER_NAMES_MAX`] names.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str).collect::<Vec<_>>().join(",");
-    for name in listed.split(',').map(str::trim).chain(HOP_BY_HOP) {
+    for name in listed.split(',').map(str::trim).take(CONNECTION_NAMES_MAX).chain(HOP_BY_HOP) {
         headers.remove(name);
     }
     let names = headers.get_all(TRAILER).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -85,4 +87,20 @@ fn is_trusted(name: &HeaderName) -> bool {
 fn is_plain_path(path: &str) -> bool {
     let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     path.starts_with('/') && decoded.split(['/', '\\', ';']).all(|segment| segment != "..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_names_of_a_long_connection_header_are_removed() {
+        let listed = "a,".repeat(99) + "x,y";
+        let mut headers = HeaderMap::new();
+        for (name, value) in [("connection", listed.as_str()), ("x", "1"), ("y", "2"), ("upgrade", "h2c")] {
+            headers.insert(name, HeaderValue::from_str(value).unwrap());
+        }
+        remove_hop_by_hop(&mut headers);
+        assert_eq!(headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["y"]);
+    }
 }
