@@ -40,6 +40,8 @@ pub(crate) fn a_pod_is_limited_measured_and_resized(cluster: &Cluster) -> Result
     let obstacles = get("{.status.conditions[*].reason}");
     resize(json!({"requests": {"memory": "4Ki"}, "limits": {"memory": "4Ki"}}))?;
     cluster.until(&obstacles, "Error")?;
+    let messages = cluster.shell(&get("{.status.conditions[*].message}"))?;
+    ensure!(messages.contains("memory limit (4096) below current usage"), "{messages}");
     ensure!(cluster.shell(&applied)? == "500m 48Mi 0 true", "a limit below the usage was applied");
     resize(json!({"limits": {"cpu": "400m", "memory": "48Mi"}}))?;
     cluster.until(&applied, "400m 48Mi 1 true")?;

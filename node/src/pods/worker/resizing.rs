@@ -140,7 +140,8 @@ impl Worker {
         let (Some(limit), Some(cgroups)) = (lower, &self.shared.cgroups) else { return Ok(()) };
         if cgroups.usage_of(pod, container_id).is_some_and(|used| used.working_set_bytes >= limit) {
             // The message omits the usage: each change of it would cause a status update and another sync.
-            return Err(format!("cannot decrease memory limits: the new limit ({limit}) is below current usage"));
+            // The e2e tests of Kubernetes match the text from "memory limit (" to the end.
+            return Err(format!("cannot set memory limit ({limit}) below current usage"));
         }
         Ok(())
     }
