@@ -85,10 +85,6 @@ impl Registry {
         cx: &Cx<'_>,
         object: &mut Value,
     ) -> Result<(Vec<Reserved>, Option<Vec<u8>>), Status> {
-        // In kube-apiserver this is an error of the storage, which a dry run does not reach.
-        if !cx.dry_run && !matches!(meta::resource_version(object), "" | "0") {
-            return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));
-        }
         set_scope(kind, cx.namespace, object)?;
         metadata::fill_for_create(object, cx.now);
         let defaults = self.set_defaults(cx, kind, object)?;
@@ -184,6 +180,10 @@ impl Registry {
         if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
             show_owners(object, owners);
             request.validate(object).await?;
+        }
+        // In kube-apiserver this is an error of the storage, which a dry run does not reach. It ignores a malformed version.
+        if !cx.dry_run && meta::resource_version(object).parse::<u64>().is_ok_and(|version| version > 0) {
+            return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));
         }
         Ok(kept_warnings(kind.strategy.warnings(object, None), admitted))
     }

@@ -36,6 +36,13 @@ async fn an_object_can_be_read_from_its_creation_until_its_deletion() {
 
 // proves: AM-31
 #[tokio::test]
+async fn a_create_ignores_a_malformed_resource_version() {
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "resourceVersion": "abc"}});
+    let created = Server::start().await.post(MAPS, &object).await.expect(201);
+    assert!(created["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().is_ok(), "{created}");
+}
+
+#[tokio::test]
 async fn invalid_creates_get_the_messages_of_kube_apiserver() {
     let server = Server::start().await;
     server.post(MAPS, &map("there")).await.expect(201);
@@ -60,6 +67,13 @@ async fn invalid_creates_get_the_messages_of_kube_apiserver() {
             500,
             "",
             "resourceVersion should not be set on objects to be created",
+        ),
+        (
+            MAPS,
+            with(&|object| object["metadata"] = json!({"resourceVersion": "5"})),
+            422,
+            "Invalid",
+            "ConfigMap \"\" is invalid: metadata.name: Required value: name or generateName is required",
         ),
         (
             MAPS,
