@@ -2,6 +2,7 @@
 
 use super::Call;
 use crate::http::{Body, RequestBody};
+use crate::registry::create::set_scope;
 use crate::registry::options::WriteOptions;
 use ::http::Response;
 use api_machinery::codec::{self, DecodeError, Decoded, Format};
@@ -23,7 +24,7 @@ impl Call<'_> {
         let decoded = decode(&bytes)?;
         self.accept_decoded(bytes.len(), decoded.memory_bytes).await?;
         drop(bytes);
-        let config = decoded.value;
+        let mut config = decoded.value;
         self.cx.audit.iter().try_for_each(|audit| audit.patch(|| codec::encode(&config)))?;
         self.check_config(&config)?;
         let (registry, kind, name) = (self.registry(), self.kind, self.name());
@@ -34,7 +35,10 @@ impl Call<'_> {
         }
         self.check_repeated(&decoded.duplicates, options.field_validation)?;
         let written = match self.cx.info.subresource() {
-            "scale" => registry.apply_scale(kind, &cx, name, &config, force).await?,
+            "scale" => {
+                set_scope(kind, self.namespace(), &mut config)?;
+                registry.apply_scale(kind, &cx, name, &config, force).await?
+            }
             _ => {
                 let may_create = || {
                     async {

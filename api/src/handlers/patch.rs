@@ -4,6 +4,7 @@
 use super::{Call, negotiate};
 use crate::http::{Body, RequestBody};
 use crate::registry::Part;
+use crate::registry::create::set_scope;
 use crate::registry::metadata::dedup_owners;
 use crate::registry::options::WriteOptions;
 use crate::registry::update::check_patched_uid;
@@ -50,6 +51,7 @@ impl Call<'_> {
             let mut patched = patch.apply(&self.body_schema(), &shown, &expected, validation)?;
             dedup_owners(self.cx, &mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
+            set_scope(self.kind, self.namespace(), &mut patched.object)?;
             self.check_name(&patched.object)?;
             check_patched_uid(self.kind, &patched.object, current)?;
             let Some(form) = self.form else { return Ok(patched.object) };

@@ -17,7 +17,8 @@ use serde_json::Value;
 impl Call<'_> {
     pub(super) async fn update(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "UpdateOptions")?;
-        let wanted = self.object_body(body, options.field_validation).await?;
+        let mut wanted = self.object_body(body, options.field_validation).await?;
+        set_scope(self.kind, self.namespace(), &mut wanted)?;
         self.check_name(&wanted)?;
         let cx = self.registry_cx(options.dry_run);
         let written = match self.cx.info.subresource() {

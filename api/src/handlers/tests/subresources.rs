@@ -49,6 +49,24 @@ async fn scale_reads_and_changes_the_replicas() {
     );
 }
 
+#[tokio::test]
+async fn a_body_of_another_namespace_gets_400_before_other_errors() {
+    let (server, path) = (Server::start().await, format!("{DEPLOYMENTS}/d"));
+    let mut moved = deployment("d");
+    moved["metadata"] = json!({"name": "d", "namespace": "other", "uid": "other"});
+    server.put(&path, &moved).await.expect(400);
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    server.put(&path, &moved).await.expect(400);
+    server.patch(&path, "merge-patch", &moved).await.expect(400);
+
+    let path = format!("{path}/scale");
+    let scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1",
+        "metadata": {"name": "d", "namespace": "other"}, "spec": {"replicas": 5}});
+    server.put(&path, &scale).await.expect(400);
+    server.patch(&path, "merge-patch", &scale).await.expect(400);
+    server.apply(&path, "fieldManager=one&force=true", &scale).await.expect(400);
+}
+
 // proves: AM-30
 #[tokio::test]
 async fn the_table_of_a_scale_has_columns_of_its_own() {
