@@ -53,7 +53,7 @@ impl Call<'_> {
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
             set_scope(self.kind, self.namespace(), &mut patched.object)?;
             self.check_name(&patched.object)?;
-            check_patched_uid(self.kind, &patched.object, current)?;
+            check_patched_uid(self.kind, &cx, &mut patched.object, current)?;
             let Some(form) = self.form else { return Ok(patched.object) };
             form.store(&mut patched.object, self.kind);
             self.change(&patched.object, current)

@@ -33,7 +33,7 @@ impl Registry {
             let change = |live: &Value| {
                 let mut object = applied(Some(live))?;
                 set_scope(kind, cx.namespace, &mut object)?;
-                check_patched_uid(kind, &object, live)?;
+                check_patched_uid(kind, cx, &mut object, live)?;
                 Ok(object)
             };
             match self.update(kind, cx, name, part, change).await {

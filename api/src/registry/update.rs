@@ -354,9 +354,15 @@ pub(crate) fn check_uid(kind: &Kind, namespace: &str, name: &str, uid: &str, sto
 }
 
 /// Checks that a patch keeps the uid, which is no precondition there. A conflict of the resourceVersion is reported first.
-pub(crate) fn check_patched_uid(kind: &Kind, patched: &Value, current: &Value) -> Result<(), Status> {
+///
+/// As in kube-apiserver, the subresources of custom kinds ignore the uid, so it is restored. In the Scale of a built-in kind it is a
+/// precondition, which the update checks.
+pub(crate) fn check_patched_uid(kind: &Kind, cx: &Cx<'_>, patched: &mut Value, current: &Value) -> Result<(), Status> {
+    if kind.custom().is_some() && cx.subresource.is_some() {
+        api_machinery::value::set(patched, &["metadata", "uid"], meta::uid(current));
+    }
     let (uid, revision, name) = (meta::uid(patched), meta::resource_version(patched), meta::name(current));
-    if uid.is_empty() || uid == meta::uid(current) {
+    if uid.is_empty() || uid == meta::uid(current) || cx.subresource == Some("scale") {
         return Ok(());
     }
     if !revision.is_empty() && revision != meta::resource_version(current) {

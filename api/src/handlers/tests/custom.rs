@@ -100,6 +100,21 @@ async fn status_and_scale_change_only_their_part() {
 }
 
 #[tokio::test]
+async fn patches_of_status_and_scale_ignore_the_uid() {
+    let (server, status) = (Server::with_hats().await, format!("{HAT}/status"));
+    let created = server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
+    let patch = json!({"kind": "Hat", "apiVersion": "example.com/v1",
+        "metadata": {"name": "a", "uid": "other"}, "status": {"size": 2}});
+    server.apply(&status, "fieldManager=one", &patch).await.expect(200);
+    server.patch(&status, "merge-patch", &patch).await.expect(200);
+    server.put(&status, &patch).await.expect(409);
+    server.patch(HAT, "merge-patch", &patch).await.expect(422);
+    let scale = json!({"metadata": {"uid": "other"}, "spec": {"replicas": 3}});
+    server.patch(&format!("{HAT}/scale"), "merge-patch", &scale).await.expect(200);
+    assert_eq!(server.get(HAT).await.expect(200)["metadata"]["uid"], created["metadata"]["uid"]);
+}
+
+#[tokio::test]
 async fn an_applied_scale_keeps_the_rest_of_an_atomic_spec() {
     let server = Server::with_hats().await;
     let map_type = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-map-type";

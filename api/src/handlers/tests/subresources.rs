@@ -67,6 +67,14 @@ async fn a_body_of_another_namespace_gets_400_before_other_errors() {
     server.apply(&path, "fieldManager=one&force=true", &scale).await.expect(400);
 }
 
+#[tokio::test]
+async fn the_uid_in_a_patch_of_the_scale_is_a_precondition() {
+    let server = Server::start().await;
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    let patch = json!({"metadata": {"uid": "other"}, "spec": {"replicas": 5}});
+    server.patch(&format!("{DEPLOYMENTS}/d/scale"), "merge-patch", &patch).await.expect(409);
+}
+
 // proves: AM-30
 #[tokio::test]
 async fn the_table_of_a_scale_has_columns_of_its_own() {
