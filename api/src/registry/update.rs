@@ -238,6 +238,10 @@ impl Registry {
             Part::Status => strategy.prepare_for_status_update(cx, new, old),
             Part::Exact => {}
         }
+        // In kube-apiserver the status of a built-in kind is a struct, which cannot be absent.
+        if part == Part::Status && kind.custom().is_none() && old["status"].is_object() && new["status"].is_null() {
+            api_machinery::value::set(new, &["status"], serde_json::json!({}));
+        }
         metadata::drop_empty_metadata(new);
         meta::set_gvk(new, &kind.api_version, &kind.info.kind);
         let mut errors = validate_metadata(kind, new);

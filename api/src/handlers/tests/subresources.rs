@@ -75,6 +75,14 @@ async fn the_uid_in_a_patch_of_the_scale_is_a_precondition() {
     server.patch(&format!("{DEPLOYMENTS}/d/scale"), "merge-patch", &patch).await.expect(409);
 }
 
+#[tokio::test]
+async fn an_update_without_a_status_leaves_an_empty_one() {
+    let server = Server::start().await;
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    let updated = server.put(&format!("{DEPLOYMENTS}/d/status"), &deployment("d")).await.expect(200);
+    assert_eq!(updated["status"], json!({}));
+}
+
 // proves: AM-30
 #[tokio::test]
 async fn the_table_of_a_scale_has_columns_of_its_own() {
