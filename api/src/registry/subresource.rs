@@ -132,8 +132,8 @@ impl Registry {
             if !uid.is_empty() {
                 value::set(&mut new, &["metadata", "uid"], uid);
             }
-            if !revision.is_empty() {
-                meta::set_resource_version(&mut new, revision);
+            if !revision.is_empty() && revision != meta::resource_version(pod) {
+                return Err(Status::conflict_modified(kind.resource(), name));
             }
             value::set(&mut new, &["spec", "nodeName"], node);
             for (key, text) in meta::annotations(binding).into_iter().flatten() {

@@ -136,6 +136,18 @@ async fn an_eviction_deletes_a_pod_and_records_it_in_the_status() {
     assert_eq!(missing.rejection(), (404, "NotFound".into(), "pods \"q\" not found".into()));
 }
 
+#[tokio::test]
+async fn a_binding_with_any_other_resource_version_conflicts() {
+    let server = Server::start().await;
+    let created = server.post(PODS, &pod("p")).await.expect(201);
+    let current = created["metadata"]["resourceVersion"].as_str().unwrap();
+    for (revision, code) in [("0", 409), ("abc", 409), (current, 201)] {
+        let binding = json!({"kind": "Binding", "apiVersion": "v1",
+            "metadata": {"name": "p", "resourceVersion": revision}, "target": {"name": "n"}});
+        server.post(&format!("{PODS}/p/binding"), &binding).await.expect(code);
+    }
+}
+
 // proves: SC-15
 #[tokio::test]
 async fn a_pod_is_bound_once() {
