@@ -188,6 +188,14 @@ fn strategic(original: Value, patch: Value) -> Result<Value, (u16, String)> {
     apply(PatchType::StrategicMerge, &gvk("", "Pod"), &original, &patch)
 }
 
+#[test]
+fn a_replaced_list_has_the_order_of_the_patch() {
+    let original = pod(json!({"initContainers": [{"name": "a"}, {"name": "b"}]}));
+    let patch = pod(json!({"initContainers": [{"$patch": "replace"}, {"name": "c"}, {"name": "b"}, {"name": "a"}]}));
+    let expected = pod(json!({"initContainers": [{"name": "c"}, {"name": "b"}, {"name": "a"}]}));
+    assert_eq!(strategic(original, patch), Ok(expected));
+}
+
 // proves: AM-07
 #[test]
 fn strategic_patches_merge_lists_by_key() {

@@ -43,8 +43,8 @@ pub(super) fn merge<'s>(
     let key = field.and_then(|field| field.patch_key.as_deref()).ok_or_else(|| {
         StrategicError::Unfit("cannot merge lists without merge key for the type of this field".into())
     })?;
-    let server_order = Places::new(&original, Some(key));
     let (mut merged, patch) = apply_item_directives(original, patch, key)?;
+    let server_order = Places::new(&merged, Some(key));
     let known = field.map_or(Known::Nothing, |field| match &field.shape {
         Shape::List(item) => work.known(Some(item)),
         _ => Known::Nothing,
