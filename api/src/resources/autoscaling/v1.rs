@@ -70,8 +70,16 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 }
 
-/// Converts an object to v2. Annotations with other content than expected have no effect.
+/// Converts an object to v2.
 fn store(object: &mut Value) {
+    convert(object);
+    if let Some(status) = existing_mut(object, "status") {
+        default_status(status);
+    }
+}
+
+/// Converts the fields that are present to v2. Annotations with other content than expected have no effect.
+fn convert(object: &mut Value) {
     let annotation = |key: &str| -> Option<Value> {
         let text = object["metadata"]["annotations"][key].as_str().filter(|text| text.len() <= ANNOTATION_BYTES_MAX)?;
         let decoded = codec::decode_within(text.as_bytes(), DECODED_ANNOTATION_BYTES_MAX).ok()?.value;
@@ -108,7 +116,6 @@ fn store(object: &mut Value) {
         if let Some(conditions) = conditions.and_then(|conditions| conforming("status", "conditions", conditions)) {
             set(status, "conditions", conditions);
         }
-        default_status(status);
     }
     drop_annotations(object);
 }
@@ -118,7 +125,7 @@ fn store(object: &mut Value) {
 fn configure(config: &mut Value, live: Option<&Value>) {
     let has_spec = has(config, "spec");
     let sets_cpu_only = has(&config["spec"], CPU_TARGET) && config["metadata"]["annotations"][METRICS].is_null();
-    store(config);
+    convert(config);
     if !has_spec {
         remove(config, "spec");
     }

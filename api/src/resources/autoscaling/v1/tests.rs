@@ -70,3 +70,10 @@ fn annotations_that_need_much_memory_have_no_effect() {
     let usual = json!({"type": "Pods", "pods": {"metricName": "q", "targetAverageValue": "5"}});
     assert_eq!(converted(usual, 200), 200);
 }
+
+#[test]
+fn an_applied_status_gets_no_defaults() {
+    let mut config = json!({"status": {"currentReplicas": 1}});
+    configure(&mut config, None);
+    assert_eq!(config["status"], json!({"currentReplicas": 1}));
+}
