@@ -92,6 +92,8 @@ pub(crate) const BRIEF_SELECTORS_BYTES_MAX: usize = 1024;
 pub struct RequestInfo {
     path: Box<str>,
     verb: Verb,
+    /// True for the deprecated paths below `watch/` and `proxy/`.
+    is_verb_in_path: bool,
     is_resource: bool,
     group: Span,
     version: Span,
@@ -131,6 +133,7 @@ impl RequestInfo {
         let mut info = Self {
             path,
             verb: method_verb(method),
+            is_verb_in_path: false,
             is_resource: false,
             group: Span::default(),
             version: Span::default(),
@@ -179,6 +182,7 @@ impl RequestInfo {
                     return Err(BadPath::SpecialVerbAlone);
                 }
                 self.verb = if special == "watch" { Verb::Watch } else { Verb::Proxy };
+                self.is_verb_in_path = true;
                 whole_name = self.verb == Verb::Proxy;
                 rest = &rest[1..];
             }
@@ -274,6 +278,11 @@ impl RequestInfo {
     pub fn authorized_name(&self) -> &str {
         let selected = self.selected_name.get_or_init(|| selected_name(&self.query));
         selected.as_deref().unwrap_or_else(|| self.name())
+    }
+
+    /// The field selector for authorization. Empty if the verb is in the path, as in kube-apiserver.
+    pub fn authorized_field_selector(&self) -> &str {
+        if self.is_verb_in_path { "" } else { self.query.text("fieldSelector") }
     }
 
     pub(crate) fn has_long_selectors(&self) -> bool {

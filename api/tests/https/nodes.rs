@@ -135,6 +135,7 @@ async fn a_kubelet_cannot_read_objects_of_other_nodes() {
             "/api/v1/pods?fieldSelector=spec.nodeName!%3Dn1",
             "can only list/watch pods with spec.nodeName field selector",
         ),
+        ("/api/v1/watch/pods?fieldSelector=spec.nodeName%3Dn1&timeoutSeconds=1", "can only list/watch pods"),
         ("/api/v1/namespaces/default/pods/foreign", "no relationship found"),
         ("/api/v1/nodes", "node 'n1' cannot read all nodes, only its own Node object"),
         ("/api/v1/nodes/n2", "node 'n1' cannot read 'n2', only its own Node object"),
@@ -144,7 +145,7 @@ async fn a_kubelet_cannot_read_objects_of_other_nodes() {
         let message = reply.json()["message"].as_str().unwrap_or_default().to_owned();
         assert!(message.contains(&format!(": node: {why}")), "{path}: {message}");
     }
-    // The selector allows the request, so the server must not ignore it in favour of the name in the path.
+    // The selector must not give access to the pod that the path names.
     let path = "/api/v1/watch/namespaces/default/pods/foreign?fieldSelector=spec.nodeName%3Dn1&timeoutSeconds=1";
     let seen = cluster.kubelet.get(path).await;
     assert!(!seen.text.contains("containers"), "{}", seen.text);

@@ -47,7 +47,7 @@ impl<'a> Attributes<'a> {
             name: info.authorized_name(),
             namespace: info.namespace(),
             path: info.path(),
-            field_selector: info.query().text("fieldSelector"),
+            field_selector: info.authorized_field_selector(),
         }
     }
 
