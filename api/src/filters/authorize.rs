@@ -114,6 +114,12 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_path_with_an_empty_resource_is_authorized_as_a_resource() {
+        let message = error("/api/v1//secrets").await.expect("forbidden");
+        assert!(message.contains(r#"cannot get resource """#), "{message}");
+    }
+
+    #[tokio::test]
     async fn the_result_of_a_single_health_check_needs_a_permission() {
         for path in ["/livez/etcd", "/readyz/ping", "/healthz/etcd"] {
             assert_eq!(error(path).await, Some(format!(r#"forbidden: User "x" cannot get path "{path}""#)));

@@ -33,7 +33,7 @@ impl Attributes<'_> {
     /// `User "x" cannot list resource "pods" in API group "" in the namespace "default"`, escaped for HTML as in
     /// kube-apiserver.
     pub fn sentence(&self) -> String {
-        let sentence = if self.resource.is_empty() {
+        let sentence = if self.resource.is_empty() && !self.path.is_empty() {
             format!("User {} cannot {} path {}", quote(self.user), self.verb, quote(self.path))
         } else {
             let resource = match self.subresource {

@@ -38,7 +38,7 @@ impl<'a> Attributes<'a> {
             user,
             caller: user,
             is_review: false,
-            is_resource: !info.resource().is_empty(),
+            is_resource: info.is_resource(),
             verb: info.verb().as_str(),
             group: info.group(),
             version: info.version(),
@@ -92,7 +92,7 @@ impl<'a> Attributes<'a> {
             subresource: self.subresource,
             name: self.name,
             namespace: self.namespace,
-            path: self.path,
+            path: if self.is_resource { "" } else { self.path },
         }
     }
 }
