@@ -77,6 +77,12 @@ async fn field_selectors_select_what_the_kind_supports_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_watch_with_an_invalid_limit_is_rejected() {
+    let server = with_maps(&["a"]).await;
+    server.get(&format!("{MAPS}?watch=1&timeoutSeconds=1&limit=z")).await.expect(400);
+}
+
+#[tokio::test]
 async fn a_long_list_is_converted_while_it_is_sent() {
     let server = Server::start().await;
     let lines = "a line: \"of\" a [file]\n".repeat(8 * 1024);
