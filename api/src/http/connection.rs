@@ -6,12 +6,15 @@ use crate::http::handshake::Socket;
 use crate::http::metered::Metered;
 use crate::http::peer::Peer;
 use crate::http::records::Records;
+use crate::http::request_body::DRAINED_BYTES_MAX;
 use crate::http::throttle::Throttle;
 use crate::http::unauthenticated::Unauthenticated;
 use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
 use daemon::gather::{Gathered, RECORD_BYTES};
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -21,6 +24,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -66,6 +70,8 @@ const RESPONSE_SECONDS: u64 = 60;
 const BLOCKED_SECONDS: u64 = 600;
 /// An idle connection is first shut down gracefully. It is closed if it still exists after this time.
 const FINISH_SECONDS: u64 = 30;
+/// Time for which the input of an HTTP/1.1 connection is discarded after its last response.
+const LINGER_SECONDS: u64 = 2;
 /// How often these limits are checked.
 const CHECK_SECONDS: u64 = 15;
 
@@ -113,7 +119,7 @@ pub(super) async fn serve<S: Service>(
                 drop(attempt);
                 count_headers(&usage, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    *upgraded.lock() = Some(Upgraded(std::mem::replace(response.body_mut(), Body::empty())));
+                    *upgraded.lock() = Some(std::mem::replace(response.body_mut(), Body::empty()));
                 }
                 Ok::<_, Infallible>(response)
             }
@@ -147,11 +153,11 @@ pub(super) async fn serve<S: Service>(
             service_fn(move |request: Request<hyper::body::Incoming>| backlog.clone().admit(handler.call(request)));
         let outcome =
             drive(builder.serve_connection(io, handler).with_upgrades(), &output, &peer, &mut throttle, &stop).await;
-        let upgraded = upgraded.lock().take();
-        match upgraded {
-            Some(session) if outcome.is_ok() => drive(session, &output, &peer, &mut throttle, &stop).await,
-            _ => outcome,
-        }
+        let rest = match upgraded.lock().take() {
+            Some(body) => AfterHttp(Box::pin(run_session(body))),
+            None => AfterHttp(Box::pin(linger(output.clone(), Arc::clone(&peer.usage)))),
+        };
+        if outcome.is_ok() { drive(rest, &output, &peer, &mut throttle, &stop).await } else { outcome }
     };
     if let Err(error) = outcome {
         tracing::debug!(peer = %peer.address, %error, "connection ended");
@@ -174,25 +180,41 @@ trait Drive: Future<Output = hyper::Result<()>> {
     fn finish(self: Pin<&mut Self>);
 }
 
-/// The body of a response 101, which runs the session; see `upgrade`.
-struct Upgraded(Body);
+/// The work of an HTTP/1.1 connection after its last response: [`run_session`] or [`linger`].
+struct AfterHttp(BoxFuture<'static, ()>);
 
-impl Future for Upgraded {
+impl Future for AfterHttp {
     type Output = hyper::Result<()>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(Err(error)) = std::task::ready!(http_body::Body::poll_frame(Pin::new(&mut self.0), cx)) {
-            tracing::debug!(%error, "upgraded connection ended");
-        }
-        Poll::Ready(Ok(()))
+        self.0.as_mut().poll(cx).map(Ok)
     }
 }
 
-impl Drive for Upgraded {
-    /// Ends the session at once, because it may otherwise last for days.
+impl Drive for AfterHttp {
+    /// Ends the work at once, because a session may otherwise last for days.
     fn finish(mut self: Pin<&mut Self>) {
-        self.0 = Body::empty();
+        self.0 = Box::pin(async {});
     }
+}
+
+/// Polls the body of a response 101, which runs the session; see `upgrade`.
+async fn run_session(mut body: Body) {
+    if let Some(Err(error)) = body.frame().await {
+        tracing::debug!(%error, "upgraded connection ended");
+    }
+}
+
+/// Discards input until the client closes the connection. Closing a socket with unread input resets it, and a client that is still
+/// sending the body of a rejected request would not see the response (RFC 9112, 9.6).
+async fn linger(input: impl AsyncRead + Unpin, usage: Arc<Usage>) {
+    let (mut input, mut buffer) = (input.take(DRAINED_BYTES_MAX as u64), vec![0; RECORD_BYTES]);
+    let discard = async {
+        while let Ok(bytes @ 1..) = input.read(&mut buffer).await {
+            usage.consumed(bytes);
+        }
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(LINGER_SECONDS), discard).await;
 }
 
 impl<I, B, S> Drive for hyper::server::conn::http1::UpgradeableConnection<I, S>
@@ -325,7 +347,7 @@ mod tests {
     use crate::http::delivery::Delivery;
     use bytes::Bytes;
     use http_body::Frame;
-    use http_body_util::{BodyExt, StreamBody};
+    use http_body_util::StreamBody;
 
     async fn pass(seconds: u64) {
         tokio::time::advance(Duration::from_secs(seconds)).await;

@@ -112,6 +112,20 @@ async fn a_connection_ends_before_pipelined_requests_queue_many_responses() {
     assert_ne!(service.0.available_permits(), 0);
 }
 
+#[tokio::test]
+async fn a_client_can_finish_its_body_after_an_early_response() {
+    let ca = Ca::new("ca");
+    let (address, _, _supervisor) = listen(&ca, Limits::default(), Arc::new(Hello)).await;
+    let mut stream = Dial::new(&ca, None).tls(address).await.expect("TLS");
+    stream.write_all(b"POST / HTTP/1.1\r\nContent-Length: 10000\r\n\r\n").await.expect("sent");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.expect("a response");
+    assert!(response.starts_with(b"HTTP/1.1 200"));
+    for _ in 0..10 {
+        stream.write_all(&[0; 1000]).await.expect("the connection is not reset");
+    }
+}
+
 /// Takes 200 ms of CPU time per request. With HTTP/1.1 it runs in the task of the connection, as the parser does.
 struct Expensive;
 
