@@ -205,8 +205,8 @@ async fn run_session(mut body: Body) {
     }
 }
 
-/// Discards input until the client closes the connection. Closing a socket with unread input resets it, and a client that is still
-/// sending the body of a rejected request would not see the response (RFC 9112, 9.6).
+/// Discards input until the client closes the connection, for at most [`LINGER_SECONDS`] and [`DRAINED_BYTES_MAX`]. Closing a socket with
+/// unread input resets it, and a client that is still sending the body of a rejected request would not see the response (RFC 9112, 9.6).
 async fn linger(input: impl AsyncRead + Unpin, usage: Arc<Usage>) {
     let (mut input, mut buffer) = (input.take(DRAINED_BYTES_MAX as u64), vec![0; RECORD_BYTES]);
     let discard = async {
@@ -312,7 +312,7 @@ fn verdict(usage: &Usage) -> Verdict {
     }
 }
 
-/// Polls the connection once, then sends everything that hyper wrote in that poll together.
+/// Polls the connection once, then sends everything that hyper wrote in that poll together. The throttle can pause its input.
 ///
 /// If several requests share the connection, it first yields so that other tasks that are ready run. One event wakes all
 /// watches at the same time; without the yield, the frame of the first watch would be sent alone.

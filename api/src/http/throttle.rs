@@ -1,8 +1,10 @@
 //! Limits the CPU time that the connections of one client take.
 //!
 //! Input is parsed before authentication and fairness, and can be very expensive: `HeaderMap` needs quadratic time for names with the
-//! same hash. So each turn (one poll) of a connection is measured, whatever it does. Ordinary turns are free. While a client has exceeded
-//! its budget, its connections read one after another, with pauses. Only input waits: running requests can hold locks that others need.
+//! same hash. So each turn (one poll) of a connection is measured, whatever it does. With HTTP/1.1 it includes the request handler.
+//!
+//! While a client has exceeded its budget, its connections read one after another, with pauses. Only input waits, because
+//! running requests can hold locks that others need.
 
 use crate::auth::user::MASTERS;
 use crate::http::usage::Usage;
@@ -21,15 +23,17 @@ use tokio::time::Instant;
 const FREE_PER_TURN: Duration = Duration::from_micros(250);
 /// Further free time for the output of a turn, so that lists and watches are not throttled.
 const FREE_PER_SENT_BYTE: Duration = Duration::from_nanos(10);
-/// One client gets this fraction (1/3) of the time of the runtime's threads.
+/// Divisor: one client may use a third of the CPU time of the worker threads.
 const CLIENT_PART: u32 = 3;
-/// All unauthenticated clients together get this fraction (1/2).
+/// Divisor: all unauthenticated clients together may use half.
 const UNAUTHENTICATED_PART: u32 = 2;
-/// A budget is exceeded if it is spent further into the future than this.
+/// Input pauses if a budget needs longer than this to recover.
 const BURST: Duration = Duration::from_millis(200);
-/// A connection reads this much without waiting, so that a client can authenticate from the address of an attacker.
+/// Longest recovery of a budget. Turns that do not wait are charged too, so an attack could otherwise have an effect long after its end.
+const RECOVERY_MAX: Duration = Duration::from_secs(5);
+/// Input that a new connection may read despite an exceeded budget, so that it can authenticate.
 const FIRST_INPUT_BYTES: usize = 4096;
-/// That exception ends when the connection has been charged this much. TLS key updates do not count as input.
+/// CPU time after which [`FIRST_INPUT_BYTES`] no longer applies. TLS key updates cost time but add no input bytes.
 const FIRST_INPUT_COST_MAX: Duration = Duration::from_millis(2);
 
 /// The budgets of all clients of a server.
@@ -60,6 +64,7 @@ enum Client {
 
 #[derive(Debug, Default)]
 struct Budget {
+    /// The time at which the budget has fully recovered.
     spent_until: Mutex<Option<Instant>>,
     /// Held by the connection that may read next.
     queue: tokio::sync::Mutex<()>,
@@ -91,9 +96,9 @@ impl Throttle {
         }
     }
 
-    /// The bytes that the next turn may read, if the connection has to wait. The task is woken when the wait ends.
+    /// The bytes that the next turn may read; `None` if it is not throttled. The task is woken when the wait ends.
     pub(super) fn input_limit(&mut self, cx: &mut Context<'_>) -> Option<usize> {
-        self.update_client();
+        self.update_client(cx);
         self.poll_ready(cx).is_pending().then(|| {
             let first_bytes = if self.charged < FIRST_INPUT_COST_MAX { FIRST_INPUT_BYTES } else { 0 };
             first_bytes.saturating_sub(self.usage.received_bytes())
@@ -118,8 +123,11 @@ impl Throttle {
     }
 
     /// Changes to the budget of the user after the first authenticated request.
-    fn update_client(&mut self) {
-        let Some(user) = self.usage.user().filter(|_| !self.is_authenticated) else { return };
+    fn update_client(&mut self, cx: &Context<'_>) {
+        if self.is_authenticated {
+            return;
+        }
+        let Poll::Ready(user) = self.usage.poll_user(cx) else { return };
         self.own = (!user.in_group(MASTERS)).then(|| self.budgets.of(Client::User(user.owner().to_owned())));
         (self.is_authenticated, self.waiting) = (true, None);
     }
@@ -147,11 +155,11 @@ impl Throttle {
 }
 
 impl Budget {
-    /// Spends the budget for as long as all threads together need to provide this CPU time.
+    /// Delays the recovery by `cpu_time`, divided by the number of worker threads.
     fn charge(&self, cpu_time: Duration) {
         let threads = u32::try_from(tokio::runtime::Handle::current().metrics().num_workers()).unwrap_or(u32::MAX);
         let (mut spent_until, now) = (self.spent_until.lock(), Instant::now());
-        *spent_until = Some(spent_until.unwrap_or(now).max(now) + cpu_time / threads);
+        *spent_until = Some((spent_until.unwrap_or(now).max(now) + cpu_time / threads).min(now + RECOVERY_MAX));
     }
 
     fn is_exceeded(&self) -> bool {
@@ -172,7 +180,7 @@ impl Budget {
     }
 }
 
-/// Elapsed time would also charge a client for the other processes of a busy machine.
+/// CPU time of the current thread. Elapsed time would also charge a client for the other processes of a busy machine.
 fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

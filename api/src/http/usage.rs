@@ -6,9 +6,11 @@ use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
+use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -36,6 +38,7 @@ pub(crate) struct Usage {
     opened: Instant,
     /// The user of the first authenticated request.
     user: OnceLock<Arc<UserInfo>>,
+    user_waker: AtomicWaker,
     has_asked: AtomicBool,
     running: AtomicUsize,
     idle_since: Mutex<Instant>,
@@ -85,6 +88,7 @@ impl Default for Usage {
         Self {
             opened: now,
             user: OnceLock::new(),
+            user_waker: AtomicWaker::new(),
             has_asked: AtomicBool::default(),
             running: AtomicUsize::default(),
             idle_since: Mutex::new(now),
@@ -136,7 +140,15 @@ impl Usage {
 
     /// Sets the user after a request has been authenticated. Only the first call has an effect.
     pub(crate) fn set_user(&self, user: &Arc<UserInfo>) {
-        self.user.get_or_init(|| Arc::clone(user));
+        if self.user.get().is_none() && self.user.set(Arc::clone(user)).is_ok() {
+            self.user_waker.wake();
+        }
+    }
+
+    /// Ready after [`Self::set_user`], which with HTTP/2 runs in another task. Only the task of the connection may call this.
+    pub(super) fn poll_user(&self, cx: &Context<'_>) -> Poll<&UserInfo> {
+        self.user_waker.register(cx.waker());
+        self.user().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The user of the first authenticated request on this connection.

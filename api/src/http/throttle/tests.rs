@@ -1,6 +1,7 @@
 use super::*;
 use crate::auth::UserInfo;
 use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::cell::Cell;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -62,10 +63,11 @@ async fn a_connection_leaves_the_queue_of_its_address_when_it_is_authenticated()
     turn(connect(&budgets, 1, None), SECOND, 0).await;
     let throttle = connect(&budgets, 1, None);
     let usage = Arc::clone(&throttle.usage);
-    let mut next = std::pin::pin!(turn(throttle, SECOND, 0));
-    assert_eq!(next.as_mut().now_or_never(), None);
+    // This set polls a future again only after a wake-up.
+    let mut turns = FuturesUnordered::from_iter([turn(throttle, SECOND, 0)]);
+    assert_eq!(turns.next().now_or_never(), None);
     usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
-    assert_eq!(next.await, 0);
+    assert_eq!(turns.next().await, Some(0));
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,6 +79,13 @@ async fn a_new_connection_from_the_address_of_an_attacker_may_read_a_short_reque
     assert_eq!(throttle.input_limit(cx), Some(FIRST_INPUT_BYTES - 1000));
     throttle.charge(|| CPU_TIME.set(CPU_TIME.get() + SECOND));
     assert_eq!(throttle.input_limit(cx), Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn budgets_recover_soon_after_a_long_attack() {
+    let budgets = Arc::default();
+    turn(connect(&budgets, 1, None), 600 * SECOND, 0).await;
+    assert_eq!(turn(connect(&budgets, 1, None), SECOND, 0).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
