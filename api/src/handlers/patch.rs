@@ -7,7 +7,7 @@ use crate::registry::Part;
 use crate::registry::create::set_scope;
 use crate::registry::metadata::dedup_owners;
 use crate::registry::options::WriteOptions;
-use crate::registry::update::check_patched_uid;
+use crate::registry::update::enforce_patched_uid;
 use ::http::Response;
 use api_machinery::patch::{Patch, PatchType};
 use api_machinery::status::{Details, Status, reason};
@@ -53,7 +53,7 @@ impl Call<'_> {
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
             set_scope(self.kind, self.namespace(), &mut patched.object)?;
             self.check_name(&patched.object)?;
-            check_patched_uid(self.kind, &cx, &mut patched.object, current)?;
+            enforce_patched_uid(self.kind, &cx, &mut patched.object, current)?;
             let Some(form) = self.form else { return Ok(patched.object) };
             form.store(&mut patched.object, self.kind);
             self.change(&patched.object, current)

@@ -29,6 +29,7 @@ impl Call<'_> {
         let query = self.query();
         let output = negotiate::stream(self.output()?)?;
         validate_watch(query)?;
+        // Watches ignore `limit`, but kube-apiserver rejects an invalid one.
         query.number("limit")?;
         let timeout = match query.number("timeoutSeconds")? {
             Some(seconds) if seconds > 0 => Duration::from_secs(seconds.unsigned_abs()),

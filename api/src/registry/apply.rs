@@ -4,7 +4,7 @@ use super::create::set_scope;
 use super::kind::Kind;
 use super::strategy::Cx;
 use super::subresource::{lacks_replicas, replicas_required, scale_config, scale_of, with_applied_scale};
-use super::update::{Part, check_patched_uid};
+use super::update::{Part, enforce_patched_uid};
 use super::{Object, Registry, Written};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -33,7 +33,7 @@ impl Registry {
             let change = |live: &Value| {
                 let mut object = applied(Some(live))?;
                 set_scope(kind, cx.namespace, &mut object)?;
-                check_patched_uid(kind, cx, &mut object, live)?;
+                enforce_patched_uid(kind, cx, &mut object, live)?;
                 Ok(object)
             };
             match self.update(kind, cx, name, part, change).await {

@@ -181,7 +181,7 @@ impl Registry {
             show_owners(object, owners);
             request.validate(object).await?;
         }
-        // In kube-apiserver this is an error of the storage, which a dry run does not reach. It ignores a malformed version.
+        // kube-apiserver checks this in its storage, so dry runs pass. Versions that are not numbers pass too.
         if !cx.dry_run && meta::resource_version(object).parse::<u64>().is_ok_and(|version| version > 0) {
             return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created"));
         }

@@ -357,11 +357,15 @@ pub(crate) fn check_uid(kind: &Kind, namespace: &str, name: &str, uid: &str, sto
     ))
 }
 
-/// Checks that a patch keeps the uid, which is no precondition there. A conflict of the resourceVersion is reported first.
+/// Handles a patch that changes the uid, as kube-apiserver does: 422, unless the resourceVersion conflicts too.
 ///
-/// As in kube-apiserver, the subresources of custom kinds ignore the uid, so it is restored. In the Scale of a built-in kind it is a
-/// precondition, which the update checks.
-pub(crate) fn check_patched_uid(kind: &Kind, cx: &Cx<'_>, patched: &mut Value, current: &Value) -> Result<(), Status> {
+/// For the subresources of custom kinds, the uid is restored instead. For a built-in Scale, the update reports a conflict.
+pub(crate) fn enforce_patched_uid(
+    kind: &Kind,
+    cx: &Cx<'_>,
+    patched: &mut Value,
+    current: &Value,
+) -> Result<(), Status> {
     if kind.custom().is_some() && cx.subresource.is_some() {
         api_machinery::value::set(patched, &["metadata", "uid"], meta::uid(current));
     }

@@ -74,7 +74,7 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
         }
     }
 
-    /// Makes the reads of the current turn pending after exactly this many bytes. The caller must wake the task to continue.
+    /// Limits the input of this turn; call it inside [`Self::poll_turn`]. Further reads return `Pending` without registering a waker.
     pub fn pause_input_after(&self, bytes: usize) {
         self.0.lock().bytes_until_pause = Some(bytes);
     }
