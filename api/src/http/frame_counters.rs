@@ -57,7 +57,7 @@ impl FrameCounters {
         self.frames.trailer_bytes()
     }
 
-    /// Follows the output.
+    /// Counts the resets in the output of the server.
     pub(crate) fn sent(&mut self, output: &[u8]) {
         self.sent_resets.count(output);
     }

@@ -356,6 +356,7 @@ impl Scope {
             "Group" => Some((&mut self.groups, subject.name.clone())),
             "ServiceAccount" => {
                 let namespace = if subject.namespace.is_empty() { namespace } else { &subject.namespace };
+                // Unlike `format!`, `join` leaves no spare capacity.
                 let name = ["system:serviceaccount", namespace, subject.name.as_str()].join(":");
                 (!namespace.is_empty()).then_some((&mut self.users, name))
             }
