@@ -25,7 +25,7 @@ pub(crate) fn is_reserved_for(root: &Path, pod: &Pod, volume: &str) -> bool {
     reservations(&pod_folder(root, uid(pod))).join(volume).exists()
 }
 
-/// Reserves the PersistentVolumes with these names, or none of them if another pod has one.
+/// Reserves the PersistentVolumes with these names, or none of them if another pod has one or a write fails.
 pub(crate) async fn reserve(root: &Path, pod: &Pod, volumes: BTreeSet<String>) -> io::Result<()> {
     let (pods, own) = (pod_folder(root, ""), reservations(&pod_folder(root, uid(pod))));
     let lock = LOCKS.lock(root.display().to_string()).await;
@@ -43,9 +43,10 @@ pub(crate) async fn reserve(root: &Path, pod: &Pod, volumes: BTreeSet<String>) -
                 }
             }
         }
-        for volume in volumes {
+        let missing: Vec<PathBuf> = volumes.iter().map(|name| own.join(name)).filter(|path| !path.exists()).collect();
+        for (created, folder) in missing.iter().enumerate() {
             fail_if_abandoned(&abandoned)?;
-            fs::create_dir_all(own.join(volume))?;
+            fs::create_dir_all(folder).inspect_err(|_| roll_back(&missing[..created]))?;
         }
         Ok(())
     });
@@ -58,6 +59,31 @@ pub(crate) async fn release(root: &Path, uid: &str) -> io::Result<()> {
     blocking(move || tree::remove(&folder)).await
 }
 
+fn roll_back(folders: &[PathBuf]) {
+    for folder in folders {
+        if let Err(error) = fs::remove_dir(folder) {
+            tracing::warn!(folder = %folder.display(), %error, "failed to roll back the reservation of a volume");
+        }
+    }
+}
+
 fn reservations(pod_folder: &Path) -> PathBuf {
     pod_folder.join(VOLUMES).join(FOLDER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failed_reservation_keeps_only_the_earlier_ones() {
+        let root = tempfile::tempdir().unwrap();
+        let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {"uid": "u"}})).unwrap();
+        reserve(root.path(), &pod, ["earlier".to_owned()].into()).await.unwrap();
+        // The last name is too long, so its folder cannot be created, as on a full disk.
+        let volumes = ["earlier".to_owned(), "new".to_owned(), "z".repeat(5000)];
+        reserve(root.path(), &pod, volumes.into()).await.unwrap_err();
+        assert!(is_reserved_for(root.path(), &pod, "earlier"));
+        assert!(!is_reserved_for(root.path(), &pod, "new"));
+    }
 }
