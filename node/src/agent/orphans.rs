@@ -4,11 +4,12 @@
 //! out of the search result that belongs to a pod it knows.
 
 use crate::container_setup::storage::Folder;
+use crate::locks::Locks;
 use crate::pods::worker::Shared;
 use crate::tasks;
 use daemon::{OnError, Supervisor, TaskKind};
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use node_cri::SandboxStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,6 +58,8 @@ pub(super) struct Orphans {
     wanted: Arc<Notify>,
     found: mpsc::Receiver<Found>,
     unwanted: watch::Sender<ByPod>,
+    /// One lock per pod UID, held during an attempt to remove the pod.
+    attempts: Arc<Locks>,
 }
 
 impl Orphans {
@@ -70,12 +73,13 @@ impl Orphans {
             search(shared, wanted, sender)
         });
         let unwanted = watch::Sender::new(ByPod::new());
-        let for_removal = (Arc::clone(shared), unwanted.subscribe());
+        let attempts = Arc::new(Locks::default());
+        let for_removal = (Arc::clone(shared), Arc::clone(&attempts), unwanted.subscribe());
         tasks::spawn(supervisor, REMOVE, move || {
-            let (shared, unwanted) = for_removal.clone();
-            remove(shared, unwanted)
+            let (shared, attempts, unwanted) = for_removal.clone();
+            remove(shared, attempts, unwanted)
         });
-        Self { wanted, found, unwanted }
+        Self { wanted, found, unwanted, attempts }
     }
 
     /// Starts a search; [`found`] returns its result.
@@ -89,6 +93,16 @@ impl Orphans {
         let mut pods = found.into_pods();
         pods.retain(|uid, _| !is_known(uid));
         self.unwanted.send_replace(pods);
+    }
+
+    /// Cancels the removal of a pod that is wanted again. Returns false if the pod must still wait for a running attempt.
+    pub(super) fn cancel_removal(&self, uid: &str) -> bool {
+        self.unwanted.send_if_modified(|pods| {
+            pods.remove(uid);
+            // A notification would repeat the finished removals of other pods.
+            false
+        });
+        self.attempts.lock(uid.to_owned()).now_or_never().is_some()
     }
 }
 
@@ -123,14 +137,14 @@ async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<F
 }
 
 /// Runs one removal per pod.
-async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<ByPod>) {
+async fn remove(shared: Arc<Shared>, attempts: Arc<Locks>, mut unwanted: watch::Receiver<ByPod>) {
     let slots = Semaphore::new(SLOTS);
     let (mut removals, mut in_progress) = (FuturesUnordered::new(), BTreeSet::<String>::new());
     loop {
         let uids: Vec<String> = unwanted.borrow_and_update().keys().cloned().collect();
         for uid in uids {
             if in_progress.insert(uid.clone()) {
-                removals.push(remove_pod(&shared, &slots, uid, unwanted.clone()));
+                removals.push(remove_pod(&shared, &slots, &attempts, uid, unwanted.clone()));
             }
         }
         loop {
@@ -148,17 +162,28 @@ async fn remove(shared: Arc<Shared>, mut unwanted: watch::Receiver<ByPod>) {
 }
 
 /// Retries the removal of one pod until it succeeds or the pod is no longer listed. Returns the UID.
-async fn remove_pod(shared: &Shared, slots: &Semaphore, uid: String, mut unwanted: watch::Receiver<ByPod>) -> String {
+async fn remove_pod(
+    shared: &Shared,
+    slots: &Semaphore,
+    attempts: &Locks,
+    uid: String,
+    mut unwanted: watch::Receiver<ByPod>,
+) -> String {
     let (mut left, mut wait) = (Found::default(), RETRY);
     unwanted.mark_changed();
     loop {
         let slot = slots.acquire().await.expect("the semaphore is never closed");
+        // Locked before the list is read, so that a cancellation either prevents this attempt or sees it.
+        let attempt = attempts.lock(uid.clone()).await;
         if unwanted.has_changed().unwrap_or(true) {
             // The new list includes everything that is left.
             (left, wait) = (unwanted.borrow_and_update().get(&uid).cloned().unwrap_or_default(), RETRY);
         }
-        left = with_slot(slot, try_to_remove(shared, left, || unwanted.has_changed().unwrap_or(true))).await;
-        if left.is_empty() {
+        let is_cancelled = || !unwanted.borrow().contains_key(&uid);
+        let is_outdated = || is_cancelled() || unwanted.has_changed().unwrap_or(true);
+        left = with_slot(slot, try_to_remove(shared, left, is_outdated)).await;
+        drop(attempt);
+        if left.is_empty() || is_cancelled() {
             return uid;
         }
         tokio::select! {
@@ -285,7 +310,7 @@ mod tests {
         fs::create_dir_all(volume_folder(root.path(), "hanging", IMAGE, "v")).unwrap();
         runtime.inject("unmount_image", Fault::Hangs);
         let (sender, unwanted) = watch::channel(ByPod::new());
-        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), unwanted));
+        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), Arc::default(), unwanted));
         for (other, starts_unmount) in [("other", true), ("later", false)] {
             runtime.forget_calls();
             fs::create_dir_all(pod_folder(root.path(), other)).unwrap();
@@ -308,7 +333,7 @@ mod tests {
         runtime.inject("remove_pod_sandbox", Fault::Hangs);
         let sandboxes = runtime.inner.list_pod_sandboxes(None).await.unwrap();
         let (_sender, unwanted) = watch::channel(Found { sandboxes, folders: Vec::new() }.into_pods());
-        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), unwanted));
+        let mut removal = Box::pin(remove(Arc::new(shared(root.path(), &runtime)), Arc::default(), unwanted));
         for (time, are_all_stopped) in [(Duration::from_millis(1), false), (RETRY_MAX, true)] {
             // The paused clock advances only when no work is left.
             assert!(tokio::time::timeout(time, &mut removal).await.is_err());

@@ -35,7 +35,10 @@ impl Pods {
             }
         }
         for new in wanted.iter().filter(|new| !present.iter().any(|old| key(old) == key(new))) {
-            self.apply(Pod::clone(new));
+            // A restored manifest has its old UID. If the pod must wait, the next scan tries again.
+            if self.orphans.as_ref().is_none_or(|orphans| orphans.cancel_removal(uid(new))) {
+                self.apply(Pod::clone(new));
+            }
         }
         self.change_view(|view| view.pods = wanted);
     }

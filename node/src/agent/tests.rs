@@ -8,6 +8,7 @@ mod readiness;
 mod resize;
 mod restarts;
 mod runtime_features;
+mod statics;
 mod status;
 mod user_namespaces;
 
