@@ -1,7 +1,7 @@
 //! Computes the privileges and resource limits of a container from its own settings and those of its pod. Pure.
 
-use crate::pods::observed::{containers, is_sidecar, long_running};
-use crate::pods::resources::{Size, qos_class};
+use crate::pods::observed::{containers, is_sidecar};
+use crate::pods::resources::{Size, qos_class, unclaimed_memory_bytes};
 use crate::static_pods::is_static;
 use api_client::volumes::annotation;
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, SELinuxOptions, SecurityContext};
@@ -136,8 +136,7 @@ fn protected_bytes(pod: &Pod, container: &Container) -> u64 {
     let request = |container: &Container| Size::of_container(pod, container).memory_request;
     let Some(spec) = &pod.spec else { return 0 };
     let smallest = spec.containers.iter().map(request).min().filter(|_| is_sidecar(container));
-    let claimed = long_running(spec).map(request).fold(0, u64::saturating_add);
-    let rest = spec.resources.as_ref().map_or(0, |_| Size::of_pod(pod).memory_request.saturating_sub(claimed));
+    let rest = unclaimed_memory_bytes(spec);
     request(container).max(smallest.unwrap_or(0)).saturating_add(rest / containers(pod).count().max(1) as u64)
 }
 
@@ -174,6 +173,22 @@ mod tests {
         assert_eq!(run("Guaranteed", half), (512, 50_000, 64 << 20, -997));
         assert_eq!(run("Burstable", json!({"requests": {"cpu": "1", "memory": "1Gi"}})), (1024, 0, 0, 750));
         assert_eq!(run("Burstable", json!({"limits": {"cpu": "1m"}})), (2, 1000, 0, 999));
+    }
+
+    #[test]
+    fn the_oom_score_shares_only_the_unclaimed_memory_request_of_the_pod() {
+        let memory = |bytes: &str| json!({"requests": {"memory": bytes}});
+        let score = |own: Value, init: &str, overhead: &str| {
+            let app = container(json!({"resources": memory("100")}));
+            let spec = json!({"resources": own, "overhead": {"memory": overhead}, "containers": [app],
+                "initContainers": [{"name": "i", "resources": memory(init)}]});
+            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            resources(&pod, &app, 1000).oom_score_adj
+        };
+        assert_eq!(score(memory("500"), "0", "0"), 700);
+        assert_eq!(score(memory("500"), "300", "0"), 800, "a large init container");
+        assert_eq!(score(memory("500"), "0", "200"), 700, "overhead");
+        assert_eq!(score(json!({"requests": {"cpu": "1"}}), "300", "200"), 900, "no memory request");
     }
 
     #[test]

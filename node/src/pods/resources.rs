@@ -122,6 +122,14 @@ pub(crate) fn request(pod: &Pod, name: &str) -> u64 {
     pod.spec.as_ref().and_then(|spec| amount(&requests_read_by(spec, read_one), name)).unwrap_or(0)
 }
 
+/// The part of the pod's own memory request that exceeds the requests of its containers. Overhead does not count.
+pub(crate) fn unclaimed_memory_bytes(spec: &PodSpec) -> u64 {
+    let Some(own) = &spec.resources else { return 0 };
+    let requests = |resources: &ResourceRequirements| read(resources.requests.as_ref());
+    let memory = |amounts: Amounts| amount(&amounts, "memory").unwrap_or(0);
+    memory(requests(own)).saturating_sub(memory(total_of_containers(spec, requests)))
+}
+
 /// The requests of a pod with its overhead.
 pub(crate) fn requests(spec: &PodSpec) -> Amounts {
     requests_read_by(spec, read)
@@ -155,9 +163,16 @@ fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<u64> {
     units(resources?.limits.as_ref()?.get(name)?.0.parse().ok()?, name).filter(|limit| *limit > 0)
 }
 
-/// Adds up the requests or limits. An init container counts together with the sidecars that started before it, and
-/// matters only if that is more than all long-running containers need. Values of the pod itself replace the sum.
+/// The requests or limits of a pod. Its own values replace those of its containers.
 fn total(spec: &PodSpec, amounts: impl Fn(&ResourceRequirements) -> Amounts) -> Amounts {
+    let mut sum = total_of_containers(spec, &amounts);
+    sum.extend(spec.resources.as_ref().map(amounts).unwrap_or_default());
+    sum
+}
+
+/// Adds up the requests or limits. An init container counts together with the sidecars that started before it, and
+/// matters only if that is more than all long-running containers need.
+fn total_of_containers(spec: &PodSpec, amounts: impl Fn(&ResourceRequirements) -> Amounts) -> Amounts {
     let of = |resources: Option<&ResourceRequirements>| resources.map(&amounts).unwrap_or_default();
     let mut sum = Amounts::new();
     spec.containers.iter().for_each(|container| add(&mut sum, &of(container.resources.as_ref())));
@@ -176,7 +191,6 @@ fn total(spec: &PodSpec, amounts: impl Fn(&ResourceRequirements) -> Amounts) -> 
         raise(&mut peak, &own);
     }
     raise(&mut sum, &peak);
-    sum.extend(of(spec.resources.as_ref()));
     sum
 }
 
