@@ -18,7 +18,7 @@ pub(crate) mod lane;
 pub(crate) mod memory;
 pub mod metadata;
 pub mod options;
-mod ownership;
+pub(crate) mod ownership;
 mod stored_bytes;
 pub mod strategy;
 pub mod subresource;

@@ -4,6 +4,7 @@ use super::Call;
 use crate::http::{Body, RequestBody};
 use crate::registry::create::set_scope;
 use crate::registry::options::WriteOptions;
+use crate::registry::ownership::check_applied_scale;
 use ::http::Response;
 use api_machinery::codec::{self, DecodeError, Decoded, Format};
 use api_machinery::gvk::GroupVersion;
@@ -36,6 +37,7 @@ impl Call<'_> {
         self.check_repeated(&decoded.duplicates, options.field_validation)?;
         let written = match self.cx.info.subresource() {
             "scale" => {
+                check_applied_scale(&config)?;
                 set_scope(kind, self.namespace(), &mut config)?;
                 registry.apply_scale(kind, &cx, name, &config, force).await?
             }

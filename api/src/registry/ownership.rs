@@ -125,6 +125,27 @@ impl Kind {
     }
 }
 
+/// Checks the types of an applied Scale.
+///
+/// # Errors
+/// 500 with kube-apiserver's message.
+pub(crate) fn check_applied_scale(scale: &Value) -> Result<(), Status> {
+    let schema: &Schema = Schema::built_in();
+    let Some(definition) = schema.kind("autoscaling", "v1", "Scale") else { return Ok(()) };
+    let kind = apply::Kind {
+        schema,
+        definition,
+        api_version: SCALE_VERSION,
+        other_versions: &[],
+        reset: &[],
+        shown_version: None,
+    };
+    apply::check(&kind, scale).map_err(|errors| {
+        let place = format!("({}/{}; {SCALE_VERSION}, Kind=Scale)", meta::namespace(scale), meta::name(scale));
+        Status::failure(500, "", format!("failed to create typed patch object {place}: {errors}"))
+    })
+}
+
 /// Validates metadata, including the list of owners.
 pub(super) fn validate_metadata(kind: &Kind, object: &Value) -> ErrorList {
     let is_lenient = kind.custom().is_some() || GROUPS_WITH_PLAIN_FINALIZERS.contains(&kind.info.group.as_str());

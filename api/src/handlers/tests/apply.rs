@@ -299,3 +299,20 @@ async fn an_applied_scale_changes_only_the_replicas() {
         server.apply(&format!("{path}/scale"), "fieldManager=kubectl", &scale).await.expect(409);
     }
 }
+
+#[tokio::test]
+async fn an_applied_scale_must_match_its_schema() {
+    let server = Server::start().await;
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    for (key, value, error) in [
+        ("metadata", json!("x"), ".metadata: expected map"),
+        ("spec", json!(3), ".spec: expected map"),
+        ("spec", json!({"replica": 3}), ".spec.replica: field not declared in schema"),
+    ] {
+        let scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", key: value});
+        let (code, _, message) =
+            server.apply(&format!("{DEPLOYMENTS}/d/scale"), "fieldManager=one", &scale).await.rejection();
+        let start = format!("failed to create typed patch object (/; autoscaling/v1, Kind=Scale): {error}");
+        assert!(code == 500 && message.starts_with(&start), "{code} {message}");
+    }
+}
