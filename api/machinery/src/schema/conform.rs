@@ -122,8 +122,7 @@ impl Walk<'_> {
                 continue;
             }
             self.value(field, value, &at)?;
-            // An empty list of field owners deletes the stored one.
-            if is_omitted(value, field) && name != "managedFields" {
+            if is_omitted(value, field) && !keeps_empty(definition, name) {
                 removed.push(name.clone());
             }
         }
@@ -315,6 +314,12 @@ pub(super) fn is_omitted(value: &Value, field: &Field) -> bool {
         (Shape::Int32 | Shape::Int64, Value::Number(number)) => number.as_i64() == Some(0),
         _ => false,
     }
+}
+
+/// True if an empty list differs from an absent one. Empty `managedFields` delete the stored ones. Empty scaling policies get no
+/// default and fail validation.
+fn keeps_empty(definition: &Definition, name: &str) -> bool {
+    name == "managedFields" || (name == "policies" && definition.short_name() == "HPAScalingRules")
 }
 
 fn conform_scalar(scalar: Scalar, value: &mut Value) -> Result<(), String> {

@@ -113,3 +113,15 @@ async fn both_versions_can_be_applied() {
                 .spec.targetCPUUtilizationPercentage: expected numeric (int or float), got string";
     assert_eq!((code, &*message), (500, text));
 }
+
+#[tokio::test]
+async fn an_empty_list_of_scaling_policies_is_rejected() {
+    let server = Server::start().await;
+    let with = |policies: Value| autoscaler("v2", json!({"behavior": {"scaleDown": {"policies": policies}}}));
+    let (path, empty) = (format!("{V2}/web"), with(json!([])));
+    let (_, _, message) = server.post(V2, &empty).await.rejection();
+    assert!(message.ends_with("scaleDown.policies: Required value: must specify at least one Policy"), "{message}");
+    server.post(V2, &with(Value::Null)).await.expect(201);
+    server.patch(&path, "merge-patch", &empty).await.expect(422);
+    server.apply(&path, "fieldManager=one&force=true", &empty).await.expect(422);
+}
