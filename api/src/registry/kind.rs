@@ -49,7 +49,7 @@ impl Kind {
         let info = strategy.info();
         let store = (info.stored && strategy.form().is_none()).then(|| {
             let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
-            storage.resource(resource.indexed(strategy.indexed_fields()))
+            storage.resource(resource.indexed(strategy.indexed_fields()).with_decoded_factor(strategy.decoded_factor()))
         });
         let other_versions = table
             .iter()

@@ -161,7 +161,7 @@ fn counted_bytes(kind: &Kind, object: &Value) -> usize {
     let label_bytes: usize =
         labels.map(|(key, value)| LABEL_OVERHEAD_BYTES + key.len() + value.as_str().map_or(0, str::len)).sum();
     let field_bytes: usize = kind.strategy.fields(object).iter().map(|(_, value)| value.len()).sum();
-    let decoded_factor = kind.store().map_or(0, |store| store.resource().decoded_factor());
+    let decoded_factor = kind.store().map_or(0, |store| store.resource().decoded_factor);
     codec::encode(object).len() * (1 + decoded_factor) + label_bytes + field_bytes
 }
 

@@ -422,6 +422,11 @@ pub trait Strategy: Send + Sync {
         &[]
     }
 
+    /// Memory of the decoded copy that the server keeps of each object, per byte of its JSON. It counts as stored bytes.
+    fn decoded_factor(&self) -> usize {
+        0
+    }
+
     /// The field label that has replaced an old one which selectors may still use.
     fn renamed_field_label(&self, _label: &str) -> Option<&'static str> {
         None

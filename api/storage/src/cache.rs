@@ -411,7 +411,7 @@ impl Decoded {
 
 impl Inner {
     fn update_share(&mut self, resource: &Resource) {
-        self.share.set(self.objects.counted_bytes() + self.objects.bytes() * resource.decoded_factor());
+        self.share.set(self.objects.counted_bytes() + self.objects.bytes() * resource.decoded_factor);
     }
 
     /// Empties everything, at `revision`, and invalidates all cursors.

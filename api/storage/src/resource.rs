@@ -11,8 +11,6 @@ use store_types::KeyRange;
 pub(crate) const ROOT: &str = "/registry/";
 /// Initial capacity of a key; a longer one causes a reallocation.
 const KEY_BYTES_GUESS: usize = 96;
-/// Memory of the authorizer per byte of a Role or RoleBinding, for the worst content: many service accounts with short names.
-const RBAC_DECODED_FACTOR: usize = 12;
 
 /// Definition of a stored resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +30,9 @@ pub struct Resource {
     pub indexed_fields: &'static [&'static str],
     /// True if a watch cache serves lists and watches; otherwise they are served by the store.
     pub cached: bool,
+    /// Memory that is counted for a decoded copy of each object, per byte of its JSON. It does not depend on the content, because
+    /// updates that keep the length are allowed above the limit. All definitions of a resource must agree on it.
+    pub decoded_factor: usize,
 }
 
 impl Resource {
@@ -51,12 +52,18 @@ impl Resource {
             namespaced,
             indexed_fields: &[],
             cached: true,
+            decoded_factor: 0,
         }
     }
 
     /// Sets the indexed fields.
     pub fn indexed(mut self, fields: &'static [&'static str]) -> Self {
         self.indexed_fields = fields;
+        self
+    }
+
+    pub fn with_decoded_factor(mut self, factor: usize) -> Self {
+        self.decoded_factor = factor;
         self
     }
 
@@ -74,12 +81,6 @@ impl Resource {
     /// `pods` or `deployments.apps`, for messages and metrics.
     pub fn qualified_name(&self) -> String {
         if self.group.is_empty() { self.resource.to_string() } else { format!("{}.{}", self.resource, self.group) }
-    }
-
-    /// Memory that is counted for a decoded copy of each object, per byte of its JSON. It does not depend on the content, because
-    /// updates that keep the length are allowed above the limit.
-    pub fn decoded_factor(&self) -> usize {
-        if self.namespaced && self.group == "rbac.authorization.k8s.io" { RBAC_DECODED_FACTOR } else { 0 }
     }
 
     /// Common prefix of all keys of this resource, with a slash at the end.

@@ -22,6 +22,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+/// Memory of the authorizer per byte of a Role or RoleBinding, for the worst content: many service accounts with short names.
+pub(crate) const DECODED_FACTOR: usize = 12;
 /// Delay before the next attempt after a watch ended or failed. Until it succeeds, the last known policy is used.
 const RETRY_MILLISECONDS: u64 = 500;
 /// Size of changed objects after which a kind yields. The kinds share a task, so a steady backlog of RoleBindings would otherwise
@@ -68,10 +70,13 @@ impl std::fmt::Debug for Kind {
 
 impl Feed {
     pub fn new(storage: &Storage, authorizer: Arc<Authorizer>) -> Self {
+        let factor = |cluster: bool| if cluster { 0 } else { DECODED_FACTOR };
         let kind = |content, resource, name, cluster: bool| Kind {
             content,
             cluster,
-            store: storage.resource(Resource::new(escalation::GROUP, "v1", resource, name, !cluster)),
+            store: storage.resource(
+                Resource::new(escalation::GROUP, "v1", resource, name, !cluster).with_decoded_factor(factor(cluster)),
+            ),
             revision: 0,
         };
         let kinds = [

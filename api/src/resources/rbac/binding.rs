@@ -3,6 +3,7 @@
 
 use super::GROUP;
 use super::escalation::NoEscalation;
+use crate::auth::authz::feed::DECODED_FACTOR;
 use crate::registry::strategy::{ALL_VERBS, Column, Hooks, KindInfo, NameRule, Strategy};
 use crate::resources::cells;
 use crate::resources::check;
@@ -62,6 +63,10 @@ impl Strategy for Binding {
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         validate_update(new, old, self.info.namespaced)
+    }
+
+    fn decoded_factor(&self) -> usize {
+        if self.info.namespaced { DECODED_FACTOR } else { 0 }
     }
 
     fn hooks(&self) -> Option<&dyn Hooks> {

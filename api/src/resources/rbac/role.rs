@@ -1,5 +1,6 @@
 //! Role: permissions in a namespace.
 
+use crate::auth::authz::feed::DECODED_FACTOR;
 use crate::registry::strategy::{ALL_VERBS, Hooks, KindInfo, NameRule, Strategy};
 use crate::resources::rbac::GROUP;
 use crate::resources::rbac::escalation::NoEscalation;
@@ -38,6 +39,10 @@ impl Strategy for Role {
 
     fn validate(&self, object: &Value) -> ErrorList {
         rules::validate(object, true)
+    }
+
+    fn decoded_factor(&self) -> usize {
+        DECODED_FACTOR
     }
 
     fn hooks(&self) -> Option<&dyn Hooks> {
