@@ -51,6 +51,7 @@ impl Call<'_> {
             let mut patched = patch.apply(&self.body_schema(), &shown, &expected, validation)?;
             dedup_owners(self.cx, &mut patched.object, true);
             patched.warnings.into_iter().for_each(|text| self.cx.warn(text));
+            // The registry checks this too, but only after the form's rules and 409, and not for a Scale.
             set_scope(self.kind, self.namespace(), &mut patched.object)?;
             self.check_name(&patched.object)?;
             enforce_patched_uid(self.kind, &cx, &mut patched.object, current)?;

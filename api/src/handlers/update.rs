@@ -18,6 +18,7 @@ impl Call<'_> {
     pub(super) async fn update(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let options = WriteOptions::parse(self.query(), "UpdateOptions")?;
         let mut wanted = self.object_body(body, options.field_validation).await?;
+        // The registry checks this too, but only after 404 and 409, and not for a Scale.
         set_scope(self.kind, self.namespace(), &mut wanted)?;
         self.check_name(&wanted)?;
         let cx = self.registry_cx(options.dry_run);
