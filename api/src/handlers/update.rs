@@ -54,6 +54,9 @@ impl Call<'_> {
     /// Returns the wanted object if the form's rules allow the change.
     pub(super) fn change(&self, wanted: &Value, old: &Value) -> Result<Value, Status> {
         let mut new = wanted.clone();
+        if let Some(form) = self.form {
+            form.restore(&mut new, old);
+        }
         self.check_form(&mut new, Some(old))?;
         Ok(new)
     }

@@ -32,6 +32,9 @@ pub enum Conversion {
         /// Converts an applied configuration, which has only some of the fields. The second argument is the stored object, if it
         /// exists.
         configure: fn(&mut Value, Option<&Value>),
+        /// Undoes changes that come only from `show` and `store`, so that an update does not own them. The second argument is the
+        /// stored object.
+        restore: fn(&mut Value, &Value),
         /// The fields that correspond to each other, for the owners of fields.
         names: &'static [(&'static str, &'static str)],
     },
@@ -67,6 +70,13 @@ impl Form {
             Conversion::Functions { store, .. } => store(object),
         }
         meta::set_gvk(object, &stored.api_version, &stored.info.kind);
+    }
+
+    /// Undoes the changes in an updated object that come only from its conversion.
+    pub fn restore(&self, new: &mut Value, old: &Value) {
+        if let Conversion::Functions { restore, .. } = self.conversion {
+            restore(new, old);
+        }
     }
 
     /// Converts the configuration of a server-side apply to the stored kind. `live` is the stored object, if it exists.

@@ -48,14 +48,20 @@ betas! {
 const SAME: Conversion = Conversion::Names(&[]);
 
 /// v1beta1 also has two deprecated fields for the key. v1 cannot store them, so a request needs `stubPKCS10Request`.
-const WITH_KEY: Conversion =
-    Conversion::Functions { store: drop_key, show: |_| {}, configure: |config, _| drop_key(config), names: &[] };
+const WITH_KEY: Conversion = Conversion::Functions {
+    store: drop_key,
+    show: |_| {},
+    configure: |config, _| drop_key(config),
+    restore: |_, _| {},
+    names: &[],
+};
 
 /// In v1beta1 the fields of `exactly` are those of the request itself.
 const FLAT_REQUESTS: Conversion = Conversion::Functions {
     store: nest_requests,
     show: |object| flatten(requests(object), "exactly"),
     configure: |config, _| nest_requests(config),
+    restore: |_, _| {},
     names: &[],
 };
 
@@ -64,6 +70,7 @@ const BASIC_DEVICES: Conversion = Conversion::Functions {
     store: |object| flatten(devices(object), "basic"),
     show: |object| nest(devices(object), "basic"),
     configure: |config, _| flatten(devices(config), "basic"),
+    restore: |_, _| {},
     names: &[],
 };
 

@@ -417,6 +417,20 @@ mod tests {
     }
 
     #[test]
+    fn a_removal_does_not_scan_the_bindings_of_a_subject() {
+        let bound = |serial| Arc::new(Bound { serial, name: String::new(), binding: Binding::default() });
+        let mut list = HeldList::default();
+        for serial in 0..1_000 {
+            list.push(&bound(serial), 0);
+        }
+        // A scan from either end would find one of these duplicates. A binary search does not reach them.
+        list.slots[1].0 = 300;
+        list.slots[998].0 = 300;
+        list.remove(&bound(300));
+        assert_eq!([1, 300, 998].map(|at| list.slots[at].1.is_some()), [true, false, true]);
+    }
+
+    #[test]
     fn the_policy_releases_spare_capacity() {
         let rule: Rule = serde_json::from_value(json!({"verbs": vec![""; 1_000]})).unwrap();
         assert_eq!(rule.verbs.capacity(), 1);

@@ -125,3 +125,26 @@ async fn an_empty_list_of_scaling_policies_is_rejected() {
     server.patch(&path, "merge-patch", &empty).await.expect(422);
     server.apply(&path, "fieldManager=one&force=true", &empty).await.expect(422);
 }
+
+#[tokio::test]
+async fn a_write_of_v1_does_not_own_unchanged_metrics() {
+    let server = Server::start().await;
+    let (old, new) = (format!("{V1}/web"), format!("{V2}/web"));
+    let target = json!({"type": "Utilization", "averageUtilization": 50});
+    let metric = |name: &str| json!({"type": "Resource", "resource": {"name": name, "target": target}});
+    let config = autoscaler("v2", json!({"metrics": [metric("cpu"), metric("memory")]}));
+    server.apply(&new, "fieldManager=one", &config).await.expect(201);
+    let patched = server.patch(&old, "merge-patch", &json!({"spec": {"minReplicas": 2}})).await.expect(200);
+    server.put(&old, &patched).await.expect(200);
+    server.apply(&new, "fieldManager=one", &config).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_write_of_v1_does_not_own_unchanged_current_replicas() {
+    let server = Server::start().await;
+    server.post(V2, &autoscaler("v2", json!({}))).await.expect(201);
+    server.patch(&format!("{V1}/web/status"), "merge-patch", &json!({"status": {}})).await.expect(200);
+    let mut config = autoscaler("v2", json!({}));
+    config["status"] = json!({"currentReplicas": 2});
+    server.apply(&format!("{V2}/web/status"), "fieldManager=one", &config).await.expect(200);
+}

@@ -6,7 +6,9 @@ mod metrics;
 use super::v2::{self, cpu_metric, default_status};
 use crate::registry::form::{Conversion, Form};
 use crate::registry::strategy::{Column, KindInfo, Strategy};
-use crate::resources::value::{child, default_absent, existing_mut, has, int, keep, list, remove, set, size, text};
+use crate::resources::value::{
+    child, default_absent, drop_zero, existing_mut, has, int, keep, list, remove, set, size, text,
+};
 use api_machinery::codec;
 use api_machinery::field::ErrorList;
 use api_machinery::schema::Schema;
@@ -36,6 +38,7 @@ static FORM: Form = Form {
         store,
         show,
         configure,
+        restore,
         names: &[
             ("spec.targetCPUUtilizationPercentage", "spec.metrics"),
             ("status.currentCPUUtilizationPercentage", "status.currentMetrics"),
@@ -74,6 +77,8 @@ impl Strategy for HorizontalPodAutoscaler {
 fn store(object: &mut Value) {
     convert(object);
     if let Some(status) = existing_mut(object, "status") {
+        // v1 always has this field; v2 omits 0.
+        drop_zero(status, &["currentReplicas"]);
         default_status(status);
     }
 }
@@ -138,6 +143,16 @@ fn configure(config: &mut Value, live: Option<&Value>) {
     }
     if let Some(spec) = existing_mut(config, "spec") {
         set(spec, "metrics", metrics);
+    }
+}
+
+/// Restores the order of unchanged metrics, because the conversion moves the target for CPU to the end.
+fn restore(new: &mut Value, old: &Value) {
+    let Some(spec) = existing_mut(new, "spec") else { return };
+    let (cpu, others): (Vec<&Value>, Vec<&Value>) =
+        list(&old["spec"], "metrics").iter().partition(|metric| cpu_percent(metric, "target").is_some());
+    if others.into_iter().chain(cpu).eq(list(spec, "metrics")) {
+        keep(spec, &old["spec"], "metrics");
     }
 }
 
