@@ -53,7 +53,11 @@ pub fn apply(
     let list = object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(LIST));
     let mut managers = Managers::read(kind, list).unwrap_or_default();
     if managers.0.is_empty() && !is_new {
-        let fields = kind.compare(Old::Empty, live).changed;
+        let mut fields = kind.compare(Old::Empty, live).changed;
+        if author.subresource == "scale" {
+            // kube-apiserver sees only the Scale here.
+            fields = fields.intersection(&kind.fields_of(config));
+        }
         let author = Author { manager: BEFORE_FIRST_APPLY, ..*author };
         managers.add(kind, Manager::new(&author, Operation::Update, fields));
     }

@@ -316,3 +316,15 @@ async fn an_applied_scale_must_match_its_schema() {
         assert!(code == 500 && message.starts_with(&start), "{code} {message}");
     }
 }
+
+#[tokio::test]
+async fn a_first_apply_of_the_scale_records_owners_only_for_the_replicas() {
+    let server = Server::start().await;
+    let path = format!("{DEPLOYMENTS}/d");
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    server.patch(&path, "merge-patch", &json!({"metadata": {"managedFields": [{}]}})).await.expect(200);
+    let scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "spec": {"replicas": 5}});
+    server.apply(&format!("{path}/scale"), "fieldManager=one", &scale).await.expect(409);
+    server.apply(&format!("{path}/scale"), "fieldManager=one&force=true", &scale).await.expect(200);
+    assert_eq!(owners(&server.get(&path).await.expect(200)), [r#"one Apply scale {"f:spec":{"f:replicas":{}}}"#]);
+}
