@@ -6,7 +6,7 @@ mod spec;
 mod status;
 mod update;
 
-use crate::registry::strategy::{Column, Cx, KindInfo, SelectableFields, Strategy, Subresource};
+use crate::registry::strategy::{Column, Cx, KindInfo, SelectableFields, Strategy, Subresource, keep_all_but_status};
 use crate::resources::cells;
 use crate::resources::core::pod::warnings;
 use crate::resources::lifecycle::{create_with_status, update_with_status};
@@ -72,6 +72,12 @@ impl Strategy for Job {
 
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         update_with_status(new, old);
+    }
+
+    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+        keep_all_but_status(new, old);
+        // The request may have had no template. kube-apiserver sets defaults again when it reads the Job.
+        default_labels(new);
     }
 
     fn validate(&self, object: &Value) -> ErrorList {

@@ -1,5 +1,5 @@
 use super::*;
-use crate::resources::testing::{created, errors_of, merged, messages, row, updated};
+use crate::resources::testing::{created, errors_of, merged, messages, row, updated, with_cx};
 use serde_json::json;
 
 fn job(spec: Value) -> Value {
@@ -184,4 +184,12 @@ fn a_job_from_before_kubernetes_1_27_can_be_updated() {
     new["spec"]["template"]["metadata"]["labels"] = labels;
     let errors = messages(Job.validate_update(&new, &recent));
     assert!(errors.iter().any(|error| error.ends_with("Required value: must be 'once'")), "{errors:?}");
+}
+
+#[test]
+fn a_status_without_labels_and_spec_keeps_the_default_labels() {
+    let old = created(&Job, job(json!({})));
+    let mut new = json!({"metadata": {"name": "once"}, "status": {}});
+    with_cx(|cx| Job.prepare_for_status_update(cx, &mut new, &old));
+    assert_eq!(new["metadata"]["labels"], old["metadata"]["labels"]);
 }
