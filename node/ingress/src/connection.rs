@@ -7,16 +7,18 @@ use daemon::backlog::Backlog;
 use daemon::yielding::Yielding;
 use hyper_util::client::legacy::connect::{CaptureConnection, Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
+use node_sockets::{Quota, Slot};
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Interval, interval_at};
-use tower::util::{BoxCloneSyncService, MapResponse};
+use tower::util::BoxCloneSyncService;
+use tower::{ServiceExt, service_fn};
 
 /// Time for which a write may block while the connection has a [`Claim`].
 const STALL_MAX: Duration = Duration::from_secs(300);
@@ -25,6 +27,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Open connections of one [`Connector`] that may be reused. Further ones serve one request. hyper limits idle connections only per
 /// endpoint, and each port of a pod can be one.
 const REUSABLE_MAX: usize = 4096;
+const REUSABLE_PER_NAMESPACE_MAX: usize = 1024;
 
 pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, ConnectError>;
 type ConnectError = <HttpConnector as tower::Service<http::Uri>>::Error;
@@ -42,15 +45,35 @@ pub(crate) struct Stream {
     /// The beginning of a blocked write, and the timer of its checks.
     stall: Option<(Instant, Interval)>,
     backlog: Backlog,
-    /// `None` above [`REUSABLE_MAX`].
-    reuse: Option<OwnedSemaphorePermit>,
+    /// `None` if the connection serves only one request.
+    reuse: Option<Slot<String>>,
 }
 
 pub(crate) fn connector(http: HttpConnector) -> Connector {
-    let reusable = Arc::new(Semaphore::new(REUSABLE_MAX));
-    Connector::new(MapResponse::new(http, move |socket: TokioIo<TcpStream>| {
-        TokioIo::new(Stream::new(socket.into_inner(), reusable.try_acquire_owned().ok()))
+    let reusable = Quota::<String>::new(REUSABLE_MAX, REUSABLE_PER_NAMESPACE_MAX);
+    Connector::new(service_fn(move |origin: http::Uri| {
+        let (reusable, namespace) = (reusable.clone(), namespace_of(&origin));
+        let connecting = http.clone().oneshot(origin);
+        async move {
+            let socket = connecting.await?.into_inner();
+            let reuse = namespace.and_then(|namespace| reusable.take(namespace));
+            Ok::<_, ConnectError>(TokioIo::new(Stream::new(socket, reuse)))
+        }
     }))
+}
+
+/// The scheme and authority for a request to an endpoint. Its connection is reused within the namespace, and never without one.
+///
+/// The namespace is the user name, because hyper passes only the URI to a [`Connector`]. It is not sent.
+pub(crate) fn origin(endpoint: SocketAddr, namespace: Option<&str>) -> String {
+    match namespace {
+        Some(namespace) => format!("http://{namespace}@{endpoint}"),
+        None => format!("http://{endpoint}"),
+    }
+}
+
+fn namespace_of(origin: &http::Uri) -> Option<String> {
+    Some(origin.authority()?.as_str().split_once('@')?.0.to_owned())
 }
 
 /// Waits for a response, and claims the connection of its request as soon as it has one.
@@ -86,7 +109,7 @@ impl Claim {
 }
 
 impl Stream {
-    fn new(socket: TcpStream, reuse: Option<OwnedSemaphorePermit>) -> Self {
+    fn new(socket: TcpStream, reuse: Option<Slot<String>>) -> Self {
         Self { socket: Yielding::new(socket), claims: Arc::new(()), stall: None, backlog: Backlog::default(), reuse }
     }
 
@@ -167,7 +190,6 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
-    use tower::ServiceExt;
 
     #[tokio::test(start_paused = true)]
     async fn only_a_claimed_connection_may_stall_for_long() {
@@ -213,7 +235,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_with_an_unsent_request_is_not_reused() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}/", listener.local_addr().unwrap());
+        let url = origin(listener.local_addr().unwrap(), Some("n"));
         let client: Client<_, String> = Client::builder(TokioExecutor::new()).build(connector(HttpConnector::new()));
         let mut open = Vec::new();
         for _ in 0..2 {
@@ -239,11 +261,12 @@ mod tests {
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+        let address = listener.local_addr().unwrap();
+        let url = |namespace: &str| origin(address, Some(namespace)).parse::<http::Uri>().unwrap();
         let connector = connector(HttpConnector::new());
         let mut others = Vec::new();
-        for _ in 0..4096 {
-            others.push(connector.clone().oneshot(url.clone()).await.unwrap());
+        for number in 0..4096 {
+            others.push(connector.clone().oneshot(url(&format!("n{number}"))).await.unwrap());
             // A reset frees the local port at once.
             node_sockets::reset_on_close(&listener.accept().await.unwrap().0).unwrap();
         }
@@ -254,7 +277,8 @@ mod tests {
             socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
             socket.read_to_end(&mut Vec::new()).await.unwrap();
         };
-        let (response, closed) = tokio::join!(client.get(url), tokio::time::timeout(Duration::from_secs(60), endpoint));
+        let (response, closed) =
+            tokio::join!(client.get(url("last")), tokio::time::timeout(Duration::from_secs(60), endpoint));
         assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);
         closed.expect("a further connection is closed after its response");
         drop(others);

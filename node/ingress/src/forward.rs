@@ -124,11 +124,13 @@ impl Forwarder {
     ) -> Result<(Response<Incoming>, Claim), StatusCode> {
         let is_repeatable = request.method.is_safe() && body.is_end_stream() && !request.headers.contains_key(UPGRADE);
         let client = if is_repeatable { &self.impatient } else { &self.patient };
+        // The connection of a WebSocket is never reused, so it must not count for the limit of its namespace.
+        let namespace = (!request.headers.contains_key(UPGRADE)).then_some(target.service.namespace.as_str());
         let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
         for endpoint in self.endpoints.select(target) {
             let mut attempt = Request::from_parts(request.clone(), body.clone());
-            let uri = format!("http://{endpoint}{}{query}", request.uri.path());
+            let uri = format!("{}{}{query}", connection::origin(endpoint, namespace), request.uri.path());
             *attempt.uri_mut() = uri.parse().map_err(|_| StatusCode::URI_TOO_LONG)?;
             let connection = capture_connection(&mut attempt);
             let is_connected = || connection.connection_metadata().is_some();

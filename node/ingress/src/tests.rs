@@ -14,6 +14,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::ByteString;
 use node_sockets::spawn;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, from_value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -285,6 +286,46 @@ async fn neither_a_service_nor_an_ipv6_network_takes_all_slots() {
 }
 
 #[tokio::test]
+async fn a_namespace_gets_only_a_part_of_the_reusable_connections() {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let (informers, listener) = (informers(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let mut ingresses = Vec::new();
+    for namespace in ["busy", "other"] {
+        let metadata = json!({"namespace": namespace, "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
+        informers.services.apply(from_value(json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}})).unwrap());
+        let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}],
+            "ports": [{"port": listener.local_addr().unwrap().port()}]});
+        informers.slices.apply(from_value(slice).unwrap());
+        let ingress = json!({"metadata": metadata, "spec": {"rules": [rule(namespace, "Prefix", "/", "web")]}});
+        ingresses.push(from_value(ingress).unwrap());
+    }
+    let (forwarder, body) = (Forwarder::new(informers, &Supervisor::new()), empty_body(&listener).await);
+    *forwarder.routes.write() = Routes::new(ingresses);
+    let send = async |client: u8, host: &str, upgrade: &str| {
+        let request = Request::post("/").header("host", host).header("upgrade", upgrade).body(body.clone()).unwrap();
+        forwarder.respond(request, Peer { address: [192, 0, 2, client].into(), is_tls: false, port: 80 }).await
+    };
+    let is_reused = async |host: &str| {
+        let (_, mut endpoint) = tokio::join!(send(0, host, ""), respond(&listener, "Content-Length: 0\r\n\r\n"));
+        tokio::select! {
+            read = endpoint.read_u8() => read.is_ok(),
+            response = send(0, host, "") => panic!("unexpected response {}", response.status()),
+        }
+    };
+    // Requests for WebSockets do not count.
+    for (upgrade, keeps_reuse) in [("websocket", true), ("", false)] {
+        let mut unfinished = Vec::new();
+        for client in (1..=2).cycle().take(1100) {
+            unfinished
+                .push(tokio::join!(send(client, "busy", upgrade), respond(&listener, "Content-Length: 1\r\n\r\n")));
+        }
+        assert!(is_reused("other").await);
+        assert_eq!(is_reused("busy").await, keeps_reuse, "{upgrade:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_few_busy_clients_leave_slots_for_others() {
     // The first case reaches the limit of a Service, the second that of the server.
     for services in [1, 10] {
@@ -467,27 +508,34 @@ async fn listen_as_endpoint(informers: &Informers) -> TcpListener {
 async fn forwarded(rest: &str) -> (Forwarder, Response<BoxBody<Bytes, hyper::Error>>) {
     let informers = informers();
     let listener = listen_as_endpoint(&informers).await;
-    let respond = async |rest: &str| {
-        let (mut stream, _) = listener.accept().await.unwrap();
-        let mut request = Vec::<u8>::new();
-        while !request.ends_with(b"\r\n\r\n") {
-            request.push(stream.read_u8().await.unwrap());
-        }
-        stream.write_all(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes()).await.unwrap();
-    };
-    // Only hyper can create an `Incoming`, so the request gets the body of an empty response.
-    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
-    let uri: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
-    let (empty, ()) = tokio::join!(client.get(uri), respond("Content-Length: 0\r\n\r\n"));
-    let request = Request::get("http://shop.test/").body(SharedBody::new(empty.unwrap().into_body(), None)).unwrap();
+    let request = Request::get("http://shop.test/").body(empty_body(&listener).await).unwrap();
 
     let forwarder = Forwarder::new(informers, &Supervisor::new());
     let ingress =
         json!({"metadata": {"namespace": "n"}, "spec": {"rules": [rule("shop.test", "Prefix", "/", "gone")]}});
     *forwarder.routes.write() = Routes::new(vec![from_value(ingress).unwrap()]);
     let peer = Peer { address: CLIENT, is_tls: false, port: 80 };
-    let (response, ()) = tokio::join!(forwarder.respond(request, peer), respond(rest));
+    let (response, ()) = tokio::join!(forwarder.respond(request, peer), async { drop(respond(&listener, rest).await) });
     (forwarder, response)
+}
+
+/// Accepts a connection, and responds to its first request with a status line and `rest`.
+async fn respond(listener: &TcpListener, rest: &str) -> TcpStream {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let mut request = Vec::<u8>::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        request.push(stream.read_u8().await.unwrap());
+    }
+    stream.write_all(format!("HTTP/1.1 200 OK\r\n{rest}").as_bytes()).await.unwrap();
+    stream
+}
+
+/// The body of an empty response, because only hyper can create an `Incoming`.
+async fn empty_body(listener: &TcpListener) -> SharedBody {
+    let client = Client::builder(TokioExecutor::new()).build_http::<String>();
+    let uri: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+    let (empty, _) = tokio::join!(client.get(uri), respond(listener, "Content-Length: 0\r\n\r\n"));
+    SharedBody::new(empty.unwrap().into_body(), None)
 }
 
 /// Sets a new certificate in the Secret. Returns an HTTP/2 client that trusts only this one.
