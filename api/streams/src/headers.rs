@@ -1,20 +1,9 @@
 //! Headers that concern one connection, and that a proxy therefore does not forward (RFC 9110, section 7.6.1).
 
-use http::header::{AsHeaderName, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
-
-const HOP_BY_HOP: [&str; 9] = [
-    "connection",
-    "keep-alive",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "proxy-connection",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-];
-/// Further names in `Connection` are ignored. Each lookup can compare all headers, if the sender chose names with the same hash.
-const CONNECTION_NAMES_MAX: usize = 100;
+use http::header::{
+    AsHeaderName, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, PROXY_AUTHENTICATE, TRAILER, TRANSFER_ENCODING,
+    UPGRADE,
+};
 
 /// The items of a header that is a list with commas.
 pub fn items(headers: &HeaderMap, name: impl AsHeaderName) -> impl Iterator<Item = &str> {
@@ -35,9 +24,9 @@ pub fn upgrading(protocol: HeaderValue) -> HeaderMap {
 /// The headers without those of the connection.
 pub fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     let mut kept = headers.clone();
-    for name in items(headers, CONNECTION).take(CONNECTION_NAMES_MAX).chain(HOP_BY_HOP) {
-        kept.remove(name);
-    }
+    daemon::hop_by_hop::remove(&mut kept);
+    kept.remove(PROXY_AUTHENTICATE);
+    kept.remove(TRAILER);
     if headers.contains_key(TRANSFER_ENCODING) {
         kept.remove(CONTENT_LENGTH);
     }

@@ -1,5 +1,5 @@
-//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains, and the buffers
-//! of TLS and HTTP connections, shared by all long-running parts.
+//! Staged shutdown, supervised tasks, logs, metrics, signals, lookups of host names, the limit of certificate chains, hop-by-hop
+//! headers, and the buffers of TLS and HTTP connections, shared by all long-running parts.
 //!
 //! All tasks are started through the [`Supervisor`]: each kind of task declares the effect of its failure.
 
@@ -8,6 +8,7 @@ pub mod backlog;
 pub mod certificates;
 pub mod frames;
 pub mod gather;
+pub mod hop_by_hop;
 pub mod logs;
 pub mod metrics;
 pub mod resolver;

@@ -6,14 +6,9 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use std::net::IpAddr;
 
-/// Headers that apply to one connection only (RFC 9110, 7.6.1).
-const HOP_BY_HOP: [&str; 7] =
-    ["connection", "keep-alive", "proxy-authorization", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 /// Names in the `Trailer` headers of a message. hyper keeps an allocation for each until the body ends, and accepts no more trailers
 /// than this over HTTP/1.1.
 const TRAILER_NAMES_MAX: usize = 100;
-/// Further names in `Connection` are ignored. Each lookup can compare all headers, if the sender chose names with the same hash.
-const CONNECTION_NAMES_MAX: usize = 100;
 
 /// The connection of a client.
 #[derive(Clone, Copy)]
@@ -67,10 +62,7 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
 
 /// Also removes `Trailer` if it has more than [`TRAILER_NAMES_MAX`] names.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str).collect::<Vec<_>>().join(",");
-    for name in listed.split(',').map(str::trim).take(CONNECTION_NAMES_MAX).chain(HOP_BY_HOP) {
-        headers.remove(name);
-    }
+    daemon::hop_by_hop::remove(headers);
     let names = headers.get_all(TRAILER).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     if names.count() > TRAILER_NAMES_MAX {
         headers.remove(TRAILER);
