@@ -150,6 +150,9 @@ async fn waiting_requests_keep_little_memory() {
     assert!(held < HELD_ENCODED_BYTES_MAX, "{REQUESTS} deletions that mark the pod keep {held} bytes");
 
     assert_eq!(server.send(Method::DELETE, &path, JSON, &json!({"gracePeriodSeconds": 3600})).await, 200);
+    // A pod that has ended is not marked again.
+    let (status, ended) = (format!("{path}/status"), json!({"status": {"phase": "Failed"}}));
+    assert_eq!(server.send(Method::PATCH, &status, "application/merge-patch+json", &ended).await, 200);
     let (held, rejected) = server.held_by_writes(Method::DELETE, &path, JSON, &now).await;
     assert!(held < HELD_BYTES_MAX, "{REQUESTS} deletions keep {held} bytes");
     assert!((1..REQUESTS).contains(&rejected), "a deletion keeps the pod for its response: {rejected} were rejected");

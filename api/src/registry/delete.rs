@@ -63,7 +63,8 @@ impl Registry {
                     continue;
                 }
             }
-            let must_mark = can_mark && matches!(decision, Ok(Decision::Delete(Some(_)))) && !stored.is_deleting();
+            let must_mark =
+                can_mark && matches!(&decision, Ok(Decision::Delete(Some(last))) if needs_mark(kind, &stored, last));
             let (change, last) = match decision? {
                 Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
@@ -126,6 +127,12 @@ async fn consider(
     check_preconditions(kind, stored.name(), stored.uid(), stored.resource_version(), options)?;
     admission::dynamic::delete(registry, kind, cx, &object, options).await?;
     Ok(decide(kind, cx, options, object))
+}
+
+/// True if watchers must see the grace period of 0 before a pod is removed. A marked pod that has ended gets no grace period
+/// anyway. Unlike in kube-apiserver, it is not marked again, which saves a write in each normal deletion.
+fn needs_mark(kind: &Kind, stored: &Stored, object: &Value) -> bool {
+    !stored.is_deleting() || kind.strategy.grace(object, Some(1)) != Grace::Seconds(0)
 }
 
 /// The response for an object that no longer exists. `last` is its last state if it differs from the stored one.

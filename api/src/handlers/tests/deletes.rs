@@ -316,3 +316,22 @@ async fn long_preconditions_count_toward_the_memory_of_requests() {
     assert_eq!(server.delete_with(MAPS, &long).await.code, 429);
     server.delete_with(&path, &json!({"preconditions": {"uid": created["metadata"]["uid"]}})).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_forced_deletion_marks_a_terminating_pod_again_unless_it_has_ended() {
+    for (phase, kinds, seconds) in [("Running", &["MODIFIED", "DELETED"][..], 0), ("Failed", &["DELETED"][..], 30)] {
+        let server = Server::start().await;
+        let mut object = pod("p");
+        object["spec"]["nodeName"] = "n".into();
+        server.post(PODS, &object).await.expect(201);
+        server.delete(&format!("{PODS}/p")).await.expect(200);
+        let status = json!({"status": {"phase": phase}});
+        server.patch(&format!("{PODS}/p/status"), "merge-patch", &status).await.expect(200);
+        let mut events = Events::open(&server, &format!("{PODS}?watch=1"), "*/*").await;
+        events.expect("ADDED", "p").await;
+        server.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(200);
+        for kind in kinds {
+            assert_eq!(events.expect(kind, "p").await["metadata"]["deletionGracePeriodSeconds"], seconds);
+        }
+    }
+}
