@@ -6,8 +6,8 @@ use bytes::BufMut;
 pub struct ListMeta<'a> {
     /// Revision of the list; omitted if 0.
     pub resource_version: i64,
-    /// Token for the next page; empty if there is none.
-    pub continue_token: &'a str,
+    /// Token for the next page. An empty one is written, too.
+    pub continue_token: Option<&'a str>,
     /// Number of objects after this page, if known.
     pub remaining_item_count: Option<i64>,
 }
@@ -24,11 +24,11 @@ impl ListMeta<'_> {
             out.put_slice(number.format(self.resource_version).as_bytes());
             out.put_u8(b'"');
         }
-        if !self.continue_token.is_empty() {
+        if let Some(token) = self.continue_token {
             out.put_u8(separator);
             separator = b',';
             out.put_slice(b"\"continue\":");
-            out.put_slice(serde_json::Value::from(self.continue_token).to_string().as_bytes());
+            out.put_slice(serde_json::Value::from(token).to_string().as_bytes());
         }
         if let Some(count) = self.remaining_item_count {
             out.put_u8(separator);
@@ -80,7 +80,7 @@ mod tests {
     fn list_metadata_omits_unknown_values() {
         assert_eq!(list(ListMeta::default()), r#"{"kind":"PodList","apiVersion":"v1","metadata":{},"items":[]}"#);
         assert_eq!(
-            list(ListMeta { resource_version: 5, continue_token: "a\"", remaining_item_count: Some(0) }),
+            list(ListMeta { resource_version: 5, continue_token: Some("a\""), remaining_item_count: Some(0) }),
             r#"{"kind":"PodList","apiVersion":"v1","metadata":{"resourceVersion":"5","continue":"a\"","remainingItemCount":0},"items":[]}"#
         );
         assert_eq!(

@@ -50,14 +50,19 @@ pub(super) fn items_bytes_max(items: &[Arc<Stored>]) -> usize {
 
 fn head(kind: &Kind, page: &ListPage) -> BytesMut {
     let mut out = BytesMut::with_capacity(HEAD_BYTES);
-    list::write_head(&kind.api_version, &kind.info.list_kind, &meta(page), &mut out);
+    let mut meta = meta(page);
+    if kind.custom().is_some() {
+        // kube-apiserver always sends this field for custom kinds, so untyped clients may read it without a check.
+        meta.continue_token = meta.continue_token.or(Some(""));
+    }
+    list::write_head(&kind.api_version, &kind.info.list_kind, &meta, &mut out);
     out
 }
 
 pub(super) fn meta(page: &ListPage) -> ListMeta<'_> {
     ListMeta {
         resource_version: page.resource_version,
-        continue_token: page.continue_token.as_deref().unwrap_or_default(),
+        continue_token: page.continue_token.as_deref(),
         remaining_item_count: page.remaining_item_count,
     }
 }

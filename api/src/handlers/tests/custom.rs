@@ -391,3 +391,9 @@ async fn aggregated_discovery_has_group_and_version_of_custom_kinds() {
     assert_eq!(hats["subresources"][1]["responseKind"]["group"], "autoscaling");
     assert_eq!(first_resource("apps")["responseKind"]["group"], "");
 }
+
+#[tokio::test]
+async fn the_last_page_of_custom_objects_has_an_empty_continue_token() {
+    let server = Server::with_hats().await;
+    assert_eq!(server.get(HATS).await.expect(200)["metadata"]["continue"], "");
+}

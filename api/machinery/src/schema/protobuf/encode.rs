@@ -82,7 +82,7 @@ pub fn list_head(api_version: &str, kind: &str, meta: &ListMeta<'_>, items: &[im
         if meta.resource_version > 0 {
             out.string(2, itoa::Buffer::new().format(meta.resource_version));
         }
-        out.string(3, meta.continue_token);
+        out.string(3, meta.continue_token.unwrap_or_default());
         if let Some(count) = meta.remaining_item_count {
             out.varint(4, count as u64);
         }
