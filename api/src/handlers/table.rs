@@ -94,15 +94,24 @@ impl Rows<'_> {
         out
     }
 
-    /// The table in a watch event: one row, with column definitions if `columns` is set. The row of a bookmark has no
-    /// cells; its object carries the revision.
+    /// The table in a watch event: one row, with column definitions if `columns` is set. The row of a bookmark has the
+    /// cells of an empty object; its object carries the revision.
     pub(super) fn event(&self, item: &WatchItem, columns: bool) -> Option<Bytes> {
         let mut out = BytesMut::with_capacity(2048);
         let meta = ListMeta { resource_version: item.revision(), ..ListMeta::default() };
         table::write_head_with(self.version, &if columns { self.columns() } else { Value::Null }, &meta, &mut out);
         match item.object() {
             Some(object) => self.row(&Object::Stored(object.clone()), &mut out).ok()?,
-            None => table::write_row(&[], &bookmark(&self.kind.api_version, &self.kind.info.kind, item), &mut out),
+            None => {
+                let object = match self.include {
+                    IncludeObject::Object => bookmark(&self.kind.api_version, &self.kind.info.kind, item),
+                    IncludeObject::Metadata | IncludeObject::None => {
+                        bookmark(self.version.api_version(), "PartialObjectMetadata", item)
+                    }
+                };
+                let cells = self.kind.strategy.row(&json!({"metadata": {"name": ""}}), self.now);
+                table::write_row(&cells, &object, &mut out);
+            }
         }
         table::write_tail(&mut out);
         Some(out.freeze())

@@ -530,3 +530,19 @@ async fn a_watch_that_resumes_before_many_changes_waits_for_a_turn() {
     drop(turn);
     old.await;
 }
+
+#[tokio::test]
+async fn a_bookmark_in_a_table_has_metadata_and_a_cell_for_every_column() {
+    let server = Server::start().await;
+    let query =
+        "watch=1&labelSelector=none&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    for kind in server.handlers.registry().snapshot().kinds().iter().filter(|kind| kind.info.stored) {
+        let root = if kind.info.group.is_empty() { "api" } else { "apis" };
+        let path = format!("/{root}/{}/{}?{query}", kind.api_version, kind.info.resource);
+        let mut events = Events::open(&server, &path, "application/json;as=Table;v=v1;g=meta.k8s.io").await;
+        let event = events.next().await.expect("a bookmark");
+        let (columns, row) = (&event["object"]["columnDefinitions"], &event["object"]["rows"][0]);
+        assert_eq!(row["cells"].as_array().map(Vec::len), columns.as_array().map(Vec::len), "{path}");
+        assert_eq!(row["object"]["kind"], "PartialObjectMetadata", "{path}");
+    }
+}
