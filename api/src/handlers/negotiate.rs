@@ -9,6 +9,7 @@ use api_machinery::partial::MetaVersion;
 use api_machinery::status::{Details, Status, reason};
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
+use std::cmp::Reverse;
 
 /// Encoding of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,10 +160,9 @@ fn negotiate(headers: &HeaderMap, is_offered: fn(&Output) -> bool) -> Option<Out
     if header.is_empty() || header == "*/*" || header == "application/json" {
         return Some(Output::JSON);
     }
-    let mut clauses: Vec<(Clause<'_>, usize)> =
-        header.split(',').take(CLAUSES_MAX).filter_map(Clause::parse).enumerate().map(|(at, c)| (c, at)).collect();
-    clauses.sort_by(|(a, at), (b, bt)| b.quality.cmp(&a.quality).then(at.cmp(bt)));
-    let mut outputs = clauses.iter().filter_map(|(clause, _)| clause.output());
+    let mut clauses: Vec<_> = header.split(',').take(CLAUSES_MAX).filter_map(Clause::parse).collect();
+    clauses.sort_by_key(|clause| (Reverse(clause.quality), clause.kind == "*", clause.subkind == "*"));
+    let mut outputs = clauses.iter().filter_map(Clause::output);
     outputs.find(is_offered)
 }
 
@@ -282,6 +282,7 @@ mod tests {
                 View::Partial(V1),
             ),
             ("application/json;q=0.1, application/yaml", Encoding::Yaml, View::Object),
+            ("*/*, application/yaml", Encoding::Yaml, View::Object),
             ("text/html, */*;q=0.8", Encoding::Json, View::Object),
             (table, Encoding::Json, View::Table(V1)),
             ("application/json;as=Table;v=v1beta1;g=meta.k8s.io", Encoding::Json, View::Table(V1Beta1)),
