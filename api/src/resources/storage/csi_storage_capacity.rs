@@ -1,11 +1,10 @@
 //! CSIStorageCapacity: free capacity of a storage class in a part of the cluster. The scheduler reads it.
 
-use crate::registry::strategy::{Column, KindInfo, Strategy};
+use crate::registry::strategy::{KindInfo, Strategy};
 use crate::resources::check;
 use crate::resources::core::pod::warnings::deprecated;
-use crate::resources::value::{has, list, name, pairs, quantity, same, text};
+use crate::resources::value::{has, list, pairs, quantity, same, text};
 use api_machinery::field::{Error, ErrorList, Path};
-use jiff::Timestamp;
 use serde_json::Value;
 
 static INFO: KindInfo =
@@ -43,17 +42,6 @@ impl Strategy for CsiStorageCapacity {
             deprecated::of_label(label).map(|message| format!("{path}: {message}"))
         });
         expressions.chain(labels).collect()
-    }
-
-    fn columns(&self) -> &'static [Column] {
-        const COLUMNS: &[Column] =
-            &[Column::NAME, Column::new("StorageClassName", "string"), Column::new("Capacity", "string")];
-        COLUMNS
-    }
-
-    fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let capacity = object["capacity"].as_str().unwrap_or("<unset>");
-        vec![name(object).into(), text(object, "storageClassName").into(), capacity.into()]
     }
 
     fn allow_unconditional_update(&self) -> bool {
@@ -97,7 +85,12 @@ mod tests {
             messages(CsiStorageCapacity.validate_update(&capacity("slow", "2Gi"), &old)),
             ["storageClassName: Invalid value: \"slow\": field is immutable"]
         );
-        assert_eq!(row(&CsiStorageCapacity, &old, "2026-01-01T00:00:01Z"), "a | fast | 1Gi");
+    }
+
+    #[test]
+    fn a_row_has_the_default_columns() {
+        let object = json!({"metadata": {"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"}});
+        assert_eq!(row(&CsiStorageCapacity, &object, "2026-01-01T00:00:01Z"), "a | 2026-01-01T00:00:00Z");
     }
 
     #[test]
