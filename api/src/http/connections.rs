@@ -6,7 +6,7 @@
 use crate::auth::user::MASTERS;
 use crate::http::peer::Peer;
 use crate::http::throttle::{Budgets, Throttle};
-use crate::http::usage::Usage;
+use crate::http::usage::{Client, Usage};
 use crate::metrics;
 use daemon::addresses::network;
 use parking_lot::Mutex;
@@ -78,13 +78,6 @@ struct Open {
     usage: Arc<Usage>,
     /// Set after the handshake.
     peer: Weak<Peer>,
-}
-
-/// The client that a connection is counted for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Client<'a> {
-    User(&'a str),
-    Address(IpAddr),
 }
 
 /// A connection in the table. Dropping it removes the connection.
@@ -227,7 +220,7 @@ fn close_large_tables<'a>(open: impl Iterator<Item = &'a Open>) {
     let limited = open.filter(|open| !open.usage.user().is_some_and(|user| user.in_group(MASTERS)));
     let mut tables: Vec<_> = limited.map(|open| (open, open.usage.table_bytes())).collect();
     tables.sort_by_key(|(_, bytes)| *bytes);
-    let mut totals: HashMap<(Client<'_>, IpAddr), usize> = HashMap::new();
+    let mut totals: HashMap<(Client<&str>, IpAddr), usize> = HashMap::new();
     for (open, bytes) in tables {
         let total = totals.entry((open.client(), open.address)).or_default();
         *total += bytes;
@@ -247,7 +240,7 @@ struct Measured<'a> {
 fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usize) -> Vec<Measured<'a>> {
     // The client is read only once, because another thread changes it at the first authenticated request.
     let all: Vec<_> = open.map(|open| (open, open.client(), measure(&open.usage))).collect();
-    let mut totals: HashMap<Client<'_>, usize> = HashMap::new();
+    let mut totals: HashMap<Client<&str>, usize> = HashMap::new();
     for (_, client, used) in &all {
         *totals.entry(*client).or_default() += used;
     }
@@ -255,7 +248,7 @@ fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usi
 }
 
 impl Open {
-    fn client(&self) -> Client<'_> {
+    fn client(&self) -> Client<&str> {
         self.usage.user().map_or(Client::Address(self.address), |user| Client::User(user.owner()))
     }
 

@@ -7,7 +7,7 @@
 //! running requests can hold locks that others need.
 
 use crate::auth::user::MASTERS;
-use crate::http::usage::Usage;
+use crate::http::usage::{Client, Usage};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ const FIRST_INPUT_COST_MAX: Duration = Duration::from_millis(2);
 /// The budgets of all clients of a server.
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
-    clients: Mutex<HashMap<Client, Arc<Budget>>>,
+    clients: Mutex<HashMap<Client<String>, Arc<Budget>>>,
     unauthenticated: Budget,
 }
 
@@ -53,13 +53,6 @@ pub(super) struct Throttle {
     waiting: Option<BoxFuture<'static, ()>>,
     charged: Duration,
     cpu_time: fn() -> Duration,
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-enum Client {
-    /// A user, or all service accounts of a namespace.
-    User(String),
-    Address(IpAddr),
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +70,7 @@ impl Budgets {
         self.clients.lock().retain(|_, budget| Arc::strong_count(budget) > 1 || *budget.spent_until.lock() > now);
     }
 
-    fn of(&self, client: Client) -> Arc<Budget> {
+    fn of(&self, client: Client<String>) -> Arc<Budget> {
         Arc::clone(self.clients.lock().entry(client).or_default())
     }
 }

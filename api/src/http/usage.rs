@@ -8,6 +8,7 @@ use ::http::HeaderMap;
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
@@ -32,6 +33,15 @@ const UNAUTHENTICATED_INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Per this many sent bytes, one received byte is assumed to be an acknowledgement (an HTTP/2 window update), which the
 /// parser does not keep. Go's client sends one per 157 bytes.
 const SENT_PER_ACKNOWLEDGED_BYTE: usize = 64;
+
+/// The client that a connection is counted for. `Name` is a borrowed or an owned string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Client<Name> {
+    /// A user, or all service accounts of a namespace ([`UserInfo::owner`]).
+    User(Name),
+    /// The address of a connection without an authenticated request.
+    Address(IpAddr),
+}
 
 /// Counters of one connection.
 pub(crate) struct Usage {
