@@ -27,7 +27,8 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Open connections of one [`Connector`] that may be reused. Further ones serve one request. hyper limits idle connections only per
 /// endpoint, and each port of a pod can be one.
 const REUSABLE_MAX: usize = 4096;
-const REUSABLE_PER_NAMESPACE_MAX: usize = 1024;
+/// The part of one namespace. It is large because connections with a request in progress count, too.
+const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
 
 pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, ConnectError>;
 type ConnectError = <HttpConnector as tower::Service<http::Uri>>::Error;

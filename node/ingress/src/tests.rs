@@ -316,7 +316,7 @@ async fn a_namespace_gets_only_a_part_of_the_reusable_connections() {
     // Requests for WebSockets do not count.
     for (upgrade, keeps_reuse) in [("websocket", true), ("", false)] {
         let mut unfinished = Vec::new();
-        for client in (1..=2).cycle().take(1100) {
+        for client in (1..=4).cycle().take(2100) {
             unfinished
                 .push(tokio::join!(send(client, "busy", upgrade), respond(&listener, "Content-Length: 1\r\n\r\n")));
         }
