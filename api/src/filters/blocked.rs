@@ -34,7 +34,7 @@ pub struct Blocked {
     changes: AtomicUsize,
 }
 
-/// A long-running request, which ends when it is blocked.
+/// A long-running or upgraded request, which ends when it is blocked.
 #[derive(Debug)]
 pub(crate) struct Permit {
     blocked: Arc<Blocked>,
@@ -59,7 +59,7 @@ impl Blocked {
         Err(Status::forbidden(resource, info.name(), why))
     }
 
-    /// Lets a long-running request end when it is blocked later for one of its users. `None` for other requests.
+    /// Lets a long-running or upgraded request end when it is blocked later for one of its users. `None` for other requests.
     pub(crate) fn permit(
         self: &Arc<Self>,
         info: &RequestInfo,
@@ -67,7 +67,9 @@ impl Blocked {
         headers: &HeaderMap,
     ) -> Option<Permit> {
         let checked = self.changes.load(Ordering::Relaxed);
-        let affected = users.iter().copied().filter(|user| info.is_long_running() && !is_exempt(info, user));
+        // Extension API servers can upgrade a request for any path, which then has no time limit.
+        let is_stream = info.is_long_running() || api_streams::headers::upgrade(headers).is_some();
+        let affected = users.iter().copied().filter(|user| is_stream && !is_exempt(info, user));
         let targets: Box<[Target]> = affected.map(|user| target(info, user, headers)).collect();
         (!targets.is_empty()).then(|| Permit { blocked: Arc::clone(self), targets, checked })
     }
@@ -210,6 +212,19 @@ mod tests {
         assert!(blocked.check(&pods, &UserInfo::new("jane", [MASTERS]), &headers).is_ok());
         blocked.set(Vec::new());
         assert!(blocked.check(&pods, &jane, &headers).is_ok());
+    }
+
+    #[test]
+    fn an_upgraded_connection_to_an_extension_ends_when_its_user_is_blocked() {
+        let (blocked, jane) = (Arc::new(Blocked::default()), UserInfo::new("jane", ["dev"]));
+        let path = "/apis/example.com/v1/namespaces/a/machines/one/console";
+        let info = RequestInfo::from_parts(&Method::GET, path, "").expect("a good path");
+        assert!(blocked.permit(&info, &[&jane], &HeaderMap::new()).is_none());
+        let headers = api_streams::headers::upgrading(::http::HeaderValue::from_static("websocket"));
+        let mut running = blocked.permit(&info, &[&jane], &headers).expect("it has no time limit");
+        assert!(!running.is_revoked());
+        blocked.set(vec![Block::parse("jane", "user=jane").expect("a valid rule")]);
+        assert!(running.is_revoked());
     }
 
     #[test]
