@@ -228,10 +228,14 @@ impl<'a> Pairs<'a> {
     }
 
     /// The value of `key`. Does not allocate.
-    pub(crate) fn find(mut self, key: &str) -> Option<&'a str> {
+    pub(crate) fn find(self, key: &str) -> Option<&'a str> {
+        Some(std::str::from_utf8(self.find_bytes(key)?).expect("pairs were checked to be UTF-8 when parsed"))
+    }
+
+    pub(crate) fn find_bytes(mut self, key: &str) -> Option<&'a [u8]> {
         while let Some((candidate, value)) = self.next_bytes() {
             if candidate == key.as_bytes() {
-                return Some(std::str::from_utf8(value).expect("pairs were checked to be UTF-8 when parsed"));
+                return Some(value);
             }
         }
         None

@@ -52,7 +52,7 @@ impl Predicate {
 
     pub fn matches(&self, object: &Stored) -> bool {
         self.namespace.as_deref().is_none_or(|namespace| object.namespace() == Some(namespace))
-            && self.fields.as_ref().is_none_or(|fields| fields.matches(|name| object.field(name)))
+            && self.fields.as_ref().is_none_or(|fields| fields.matches_bytes(|name| object.field_bytes(name)))
             && self.labels.as_ref().is_none_or(|labels| labels.matches(|key| object.label(key)))
     }
 

@@ -159,6 +159,14 @@ impl Stored {
         }
     }
 
+    /// As [`Self::field`], without checking the UTF-8 of a stored value again. It can have 64 KB, and every watch matches it.
+    pub(crate) fn field_bytes(&self, name: &str) -> Option<&[u8]> {
+        match name {
+            "metadata.name" | "metadata.namespace" => self.field(name).map(str::as_bytes),
+            _ => self.layout.fields(&self.envelope).find_bytes(name),
+        }
+    }
+
     /// The JSON as stored, without the resourceVersion.
     pub fn stored_json(&self) -> Bytes {
         self.envelope.slice(self.layout.json_start()..)

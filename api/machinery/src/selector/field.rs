@@ -70,10 +70,15 @@ impl FieldSelector {
 
     /// True if an object matches. `lookup` returns the value of a field; an absent field counts as empty.
     pub fn matches<'a>(&self, lookup: impl Fn(&str) -> Option<&'a str>) -> bool {
-        // The lookup of a long value is slow. Parsing sorts the conditions, so those of a field are adjacent.
+        self.matches_bytes(|field| lookup(field).map(str::as_bytes))
+    }
+
+    /// As [`Self::matches`], for callers that have the values as bytes.
+    pub fn matches_bytes<'a>(&self, lookup: impl Fn(&str) -> Option<&'a [u8]>) -> bool {
+        // Each field is looked up once. Parsing sorts the conditions, so those of a field are adjacent.
         self.requirements.chunk_by(|a, b| a.field == b.field).all(|conditions| {
             let value = lookup(&conditions[0].field).unwrap_or_default();
-            conditions.iter().all(|one| (value == one.value) != one.negated)
+            conditions.iter().all(|one| (value == one.value.as_bytes()) != one.negated)
         })
     }
 

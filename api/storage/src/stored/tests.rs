@@ -84,3 +84,17 @@ fn labels_are_found_among_few_and_among_many() {
         assert_eq!(object.label_index.get().is_some(), count > LABELS_SCANNED_MAX);
     }
 }
+
+#[test]
+fn a_selector_does_not_scan_a_value_of_another_length() {
+    let mut bytes = envelope::encode(&pod(), &[("type", "long".to_owned())], 1).unwrap().to_vec();
+    let layout = Layout::parse(&bytes).unwrap();
+    // The last byte of the value. Another check of its UTF-8 would panic.
+    bytes[layout.json_start() - 1] = 0xff;
+    let mut object = Arc::into_inner(stored(&pod(), 1)).unwrap();
+    (object.layout, object.envelope) = (layout, Bytes::from(bytes));
+    for (text, matches) in [("type=a", false), ("type=", false), ("type!=a", true)] {
+        let selector = api_machinery::selector::FieldSelector::parse(text).unwrap();
+        assert_eq!(crate::Predicate::fields(selector).matches(&object), matches, "{text}");
+    }
+}
