@@ -159,7 +159,7 @@ impl Registry {
     ) -> Result<(), Status> {
         self.show_all(user, Caller::Request, kind, &mut page.items).await?;
         if !selected.matches_all() {
-            page.items.retain(|item| selected.matches(item));
+            page.retain(selected).await;
             page.remaining_item_count = None;
         }
         Ok(())

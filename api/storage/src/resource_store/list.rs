@@ -6,6 +6,7 @@ use crate::continue_token::{self, LATEST, Position};
 use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::options::{ListOptions, ListPage, ListRevision};
+use crate::predicate::Predicate;
 use crate::scope::Scope;
 use crate::store_ops::{after, bounds, header_revision, range_request, starting_at, successor};
 use bytes::Bytes;
@@ -34,13 +35,24 @@ struct Query<'a> {
     options: &'a ListOptions,
 }
 
-impl Query<'_> {
-    /// Counts the visit of an object, and yields at [`TURN_OBJECTS`].
-    async fn count_visit(&self, visits: &mut usize) {
-        *visits += 1 + self.scope.predicate.conditions();
-        if *visits >= TURN_OBJECTS {
-            *visits = 0;
-            tokio::task::yield_now().await;
+/// Counts the visit of an object, and yields at [`TURN_OBJECTS`].
+async fn count_visit(predicate: &Predicate, visits: &mut usize) {
+    *visits += 1 + predicate.conditions();
+    if *visits >= TURN_OBJECTS {
+        *visits = 0;
+        tokio::task::yield_now().await;
+    }
+}
+
+impl ListPage {
+    /// Keeps the items that match. Yields to other tasks as often as a list with this predicate.
+    pub async fn retain(&mut self, predicate: &Predicate) {
+        let mut visits = 0;
+        for item in std::mem::take(&mut self.items) {
+            count_visit(predicate, &mut visits).await;
+            if predicate.matches(&item) {
+                self.items.push(item);
+            }
         }
     }
 }
@@ -131,7 +143,7 @@ impl ResourceStore {
         let mut objects = snapshot.objects.range::<_, [u8]>(bounds(&query.rest)).map(|(_, object)| object);
         let mut visits = 0;
         while let Some(object) = objects.next() {
-            query.count_visit(&mut visits).await;
+            count_visit(&query.scope.predicate, &mut visits).await;
             if !everything && !query.scope.predicate.matches(object) {
                 continue;
             }
@@ -186,7 +198,7 @@ impl ResourceStore {
             }
             for (index, kv) in response.kvs.iter().enumerate() {
                 visits += read_cost_bytes(&kv.value) / VISIT_BYTES;
-                query.count_visit(&mut visits).await;
+                count_visit(&query.scope.predicate, &mut visits).await;
                 let object = reader.read(kv)?;
                 if !query.scope.predicate.matches(&object) {
                     continue;

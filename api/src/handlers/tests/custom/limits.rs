@@ -3,6 +3,7 @@
 use super::*;
 use crate::handlers::pace::Pace;
 use crate::handlers::table::Rows;
+use crate::handlers::tests::count_polls;
 use crate::handlers::tests::webhooks::rules;
 use api_machinery::partial::MetaVersion;
 use api_machinery::table::IncludeObject;
@@ -237,4 +238,19 @@ async fn a_stored_definition_with_too_long_list_keys_can_be_updated_and_deleted(
     server.delete(DEFINITION).await.expect(200);
     server.sync_definitions().await;
     server.get(DEFINITION).await.expect(404);
+}
+
+#[tokio::test]
+async fn a_list_with_many_conditions_on_selectable_fields_yields() {
+    let server = Server::with_hats().await;
+    for number in 0..100 {
+        let color = if number % 2 == 0 { "red" } else { "tan" };
+        server.post(HATS, &hat(&format!("h{number}"), json!({"color": color}))).await.expect(201);
+    }
+    // Waits until the cache has all objects.
+    server.get(HATS).await.expect(200);
+    let path = format!("{HATS}?resourceVersion=0&fieldSelector={}", "spec.color!%3Dred,".repeat(1_000));
+    let (reply, polls) = count_polls(server.get(&path)).await;
+    assert_eq!(reply.expect(200)["items"].as_array().unwrap().len(), 50);
+    assert!(polls >= 15, "{polls}");
 }
