@@ -22,11 +22,18 @@ const ATTEMPTS_MAX: u32 = 16;
 ///
 /// Stops early if `is_over` returns true or the folder is moved; the result is then too low.
 pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
-    walk(path, is_over, |_, _| {})
+    walk(path, usize::MAX, is_over, |_, _| {})
 }
 
-/// As [`disk_usage`]. Also calls `visit` with the folder and the name of each entry below `path`.
-pub(crate) fn walk(path: &Path, is_over: impl Fn() -> bool, mut visit: impl FnMut(BorrowedFd, &CStr)) -> u64 {
+/// As [`disk_usage`]. Also calls `visit` with the folder and the name of each entry below `path`, down to `depth_max` levels.
+///
+/// Each level takes about 80 bytes, so a walk needs either a limited depth or a short time limit.
+pub(crate) fn walk(
+    path: &Path,
+    depth_max: usize,
+    is_over: impl Fn() -> bool,
+    mut visit: impl FnMut(BorrowedFd, &CStr),
+) -> u64 {
     let Ok(top) = open(CWD, path).and_then(Level::new) else {
         return statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW).map_or(0, |found| blocks_bytes(found.st_blocks));
     };
@@ -60,7 +67,7 @@ pub(crate) fn walk(path: &Path, is_over: impl Fn() -> bool, mut visit: impl FnMu
         }
         // The container may have replaced the folder in the meantime.
         let Ok(next) = open(at, name).and_then(Level::new) else { continue };
-        if next.id.0 != device {
+        if next.id.0 != device || levels.len() >= depth_max {
             continue;
         }
         bytes += next.bytes;

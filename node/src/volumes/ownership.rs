@@ -17,6 +17,9 @@ const FOLDER_MODE: u32 = 0o2770;
 const PERMISSIONS: u32 = 0o7777;
 /// Longest change of one volume. Another pod can keep adding files to it.
 const CHANGE_MAX: Duration = Duration::from_secs(30 * 60);
+/// Deeper files are not changed; the kubelet cannot reach them either (`PATH_MAX`). Another pod can make the descent endless by
+/// moving visited folders to the bottom, and each level takes memory.
+const DEPTH_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ownership {
@@ -42,7 +45,7 @@ impl Ownership {
         }
         let (began, mut failure) = (Instant::now(), None);
         let is_over = || abandoned.is_cancelled() || began.elapsed() > CHANGE_MAX;
-        tree::walk(&Path::new(&by_descriptor(&top)).join("."), is_over, |folder, name| {
+        tree::walk(&Path::new(&by_descriptor(&top)).join("."), DEPTH_MAX, is_over, |folder, name| {
             let file = openat(folder, name, flags | OFlags::NOFOLLOW, Mode::empty()).map_err(io::Error::from);
             failure = file.and_then(|file| self.change(&file)).err().or(failure.take());
         });
@@ -94,5 +97,24 @@ mod tests {
         assert_eq!(modes_after(true), [0o2770, 0o660, 0o600]);
         assert_eq!(modes_after(true), [0o2770, 0o600, 0o600]);
         assert_eq!(modes_after(false), [0o2770, 0o660, 0o600]);
+    }
+
+    #[test]
+    fn folders_below_the_longest_path_are_not_entered() {
+        let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let nest = |top: &OwnedFd, depth: usize| {
+            (0..depth).fold(top.try_clone().unwrap(), |at, _| {
+                rustix::fs::mkdirat(&at, c"d", Mode::RWXU).unwrap();
+                openat(&at, c"d", flags, Mode::empty()).unwrap()
+            })
+        };
+        let deep = nest(&open(root.path(), flags, Mode::empty()).unwrap(), 2048);
+        let too_deep = nest(&deep, 1);
+        let ownership = Ownership { group: root.path().metadata().unwrap().gid(), trusts_root: false };
+        ownership.apply(root.path(), &CancellationToken::new()).unwrap();
+        let modes = [deep, too_deep].map(|folder| fstat(folder).unwrap().st_mode & 0o777);
+        tree::remove(root.path()).unwrap();
+        assert_eq!(modes, [0o770, 0o700]);
     }
 }

@@ -95,7 +95,7 @@ impl ContainerSetup {
             usage.layer_inodes = usage.inodes;
             usage.files = folders.files.iter().map(used).sum();
             for (name, folder) in &folders.volumes {
-                let bytes = walk(folder, is_over, |_, _| usage.inodes += 1);
+                let bytes = walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1);
                 usage.volumes.insert(name.clone(), bytes);
             }
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));
