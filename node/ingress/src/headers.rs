@@ -3,7 +3,7 @@
 use http::header::{CONNECTION, COOKIE, HOST, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{HeaderMap, HeaderName, HeaderValue, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
 use std::net::IpAddr;
 
 /// Names in the `Trailer` headers of a message. hyper keeps an allocation for each until the body ends, and accepts no more trailers
@@ -23,7 +23,8 @@ pub(crate) struct Peer {
 pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Option<Authority> {
     let headers = &mut request.headers;
     let host = request.uri.authority().cloned().or_else(|| headers.get(HOST)?.as_bytes().try_into().ok())?;
-    if host.as_str().contains('@') || !is_plain_path(request.uri.path()) {
+    // hyper would forward a CONNECT request without the path that it has matched, and log that path as a warning.
+    if request.method == Method::CONNECT || host.as_str().contains('@') || !is_plain_path(request.uri.path()) {
         return None;
     }
     // Other protocols, such as h2c, could carry requests for paths that the Ingress does not publish.

@@ -325,6 +325,16 @@ async fn a_namespace_gets_only_a_part_of_the_reusable_connections() {
     }
 }
 
+#[test]
+fn a_connect_request_with_a_path_is_rejected() {
+    for (method, is_accepted) in [("GET", true), ("CONNECT", false)] {
+        let request = Request::builder().method(method).uri("/web").header("host", "shop.test").body(()).unwrap();
+        let peer = Peer { address: CLIENT, is_tls: false, port: 80 };
+        let host = crate::headers::prepare(&mut request.into_parts().0, peer, false);
+        assert_eq!(host.is_some(), is_accepted, "{method}");
+    }
+}
+
 #[tokio::test]
 async fn a_few_busy_clients_leave_slots_for_others() {
     // The first case reaches the limit of a Service, the second that of the server.
