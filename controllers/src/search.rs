@@ -3,7 +3,7 @@
 //! The handlers of all informers share one thread, and a tenant can create tens of thousands of objects. So a large namespace is
 //! searched by a task of the controller, which reads its objects once for many changes.
 
-use crate::objects::selected;
+use crate::objects::{Labels, selected};
 use api_client::{Cached, Informer, Key, Queue};
 use daemon::{OnError, Supervisor, TaskKind};
 use parking_lot::Mutex;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const DIRECT_OBJECTS_MAX: usize = 256;
 /// Changes of one namespace that wait for its task. After further ones, all of its objects are queued.
 const WAITING_CHANGES_MAX: usize = 256;
+/// Labels of an object that a waiting change keeps. If it has more, all objects of the namespace are queued.
+const KEPT_LABELS_MAX: usize = 128;
 const TASK: TaskKind = TaskKind { name: "search of a namespace", on_error: OnError::ShutDown };
 
 /// True if a change concerns the object.
@@ -46,11 +48,29 @@ impl<K: Cached> Search<K> {
         Arc::new(Self { informer, queue, delay, supervisor, waiting: Mutex::default() })
     }
 
+    /// Queues the objects that select one of the states of a changed object, and possibly others of their namespace.
+    pub(crate) fn queue_selecting<O: Cached>(
+        self: &Arc<Self>,
+        namespace: &str,
+        states: &[Option<&O>],
+        selects: fn(&K, Option<&Labels>) -> bool,
+    ) {
+        let labels = || states.iter().copied().flatten().map(|state| state.meta().labels.as_ref());
+        if self.is_small(namespace) {
+            self.queue_now(namespace, |object| labels().any(|labels| selects(object, labels)));
+        } else if labels().flatten().any(|labels| labels.len() > KEPT_LABELS_MAX) {
+            self.queue(namespace, |_| true);
+        } else {
+            let kept: Vec<Option<Labels>> = labels().map(Option::<&Labels>::cloned).collect();
+            self.queue(namespace, move |object| kept.iter().any(|labels| selects(object, labels.as_ref())));
+        }
+    }
+
     /// Queues the objects for which `concerns` is true, and possibly others of their namespace.
+    /// Hundreds of these functions can wait, so they must not hold whole objects.
     pub(crate) fn queue(self: &Arc<Self>, namespace: &str, concerns: impl Fn(&K) -> bool + Send + Sync + 'static) {
-        let index = self.informer.index();
-        if index.count_in(namespace) <= DIRECT_OBJECTS_MAX {
-            return index.in_namespace(namespace).iter().filter(|one| concerns(one)).for_each(|one| self.add(one));
+        if self.is_small(namespace) {
+            return self.queue_now(namespace, concerns);
         }
         let mut waiting = self.waiting.lock();
         match waiting.get_mut(namespace) {
@@ -61,6 +81,14 @@ impl<K: Cached> Search<K> {
                 self.supervisor.spawn(TASK, Arc::clone(self).run(namespace.to_owned()));
             }
         }
+    }
+
+    fn is_small(&self, namespace: &str) -> bool {
+        self.informer.index().count_in(namespace) <= DIRECT_OBJECTS_MAX
+    }
+
+    fn queue_now(&self, namespace: &str, concerns: impl Fn(&K) -> bool) {
+        self.informer.index().in_namespace(namespace).iter().filter(|one| concerns(one)).for_each(|one| self.add(one));
     }
 
     async fn run(self: Arc<Self>, namespace: String) -> Result<(), Infallible> {

@@ -100,9 +100,8 @@ impl Controller {
             }
             Some(_) => {}
             None => {
-                let child = Arc::clone(child);
-                self.sets.queue(namespace, move |set| {
-                    may_match_labels(Some(&set.spec.selector), child.meta().labels.as_ref())
+                self.sets.queue_selecting(namespace, &[Some(&**child)], |set, labels| {
+                    may_match_labels(Some(&set.spec.selector), labels)
                 });
             }
         }

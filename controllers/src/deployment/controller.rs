@@ -77,9 +77,8 @@ impl Controller {
             }
             Some(_) => {}
             None => {
-                let set = Arc::clone(set);
-                deployments.queue(namespace, move |deployment| {
-                    may_match_labels(Some(&deployment.spec.selector), set.metadata.labels.as_ref())
+                deployments.queue_selecting(namespace, &[Some(&**set)], |deployment, labels| {
+                    may_match_labels(Some(&deployment.spec.selector), labels)
                 });
             }
         }

@@ -70,10 +70,8 @@ impl Controller {
         let controller = Arc::clone(self);
         let budgets = Search::new(&self.context.informers.budgets, &self.queue, &self.context.supervisor);
         self.context.informers.pods.on_change(move |delta| {
-            let change = delta.clone();
-            budgets.queue(namespace_of(delta.object()), move |budget| {
-                let mut states = change.states().into_iter().flatten();
-                states.any(|pod| may_match_labels(selector_of(budget), pod.metadata.labels.as_ref()))
+            budgets.queue_selecting(namespace_of(delta.object()), &delta.states(), |budget, labels| {
+                may_match_labels(selector_of(budget), labels)
             });
             if let Delta::Applied { new, .. } = delta
                 && let Some(left) = plan::disruption_left(new, Timestamp::now())

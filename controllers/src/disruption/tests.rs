@@ -209,3 +209,18 @@ async fn the_name_of_a_budget_cannot_change_the_path_of_its_status() {
     Controller::new(&context).reconcile(Key::new("a", "web?x")).await.unwrap();
     assert_eq!(server.writes(), ["PUT /apis/policy/v1/namespaces/a/poddisruptionbudgets/web%3Fx/status"]);
 }
+
+#[tokio::test]
+async fn a_waiting_search_does_not_keep_the_old_states_of_a_pod() {
+    let context = context(&Server::default().client());
+    let _controller = Controller::new(&context);
+    for number in 0..300 {
+        let metadata = json!({"name": number.to_string(), "namespace": "a"});
+        context.informers.budgets.apply(typed(json!({"metadata": metadata, "spec": {"selector": {}}})));
+    }
+    let (pods, key) = (&context.informers.pods, Key::new("a", "p"));
+    pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}})));
+    let state = Arc::downgrade(&pods.index().get(&key).unwrap());
+    pods.delete(&key);
+    assert_eq!(state.strong_count(), 0);
+}

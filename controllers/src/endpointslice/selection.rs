@@ -4,7 +4,7 @@ use crate::Context;
 use crate::objects::{Labels, selected};
 use crate::search::Search;
 use api_client::selector::{has_all, may_have_all};
-use api_client::{Delta, Informer, Key, Queue};
+use api_client::{Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::sync::Arc;
 
@@ -29,14 +29,9 @@ pub fn queue_on_change(context: &Context, queue: &Queue<Key>) {
     informers.services.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
     let services = Search::new(&informers.services, queue, &context.supervisor);
     informers.pods.on_change(move |delta| {
-        let (namespace, change) = (delta.object().metadata.namespace.as_deref().unwrap_or_default(), delta.clone());
-        services.queue(namespace, move |service| concerns(&change, service));
+        let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
+        services.queue_selecting(namespace, &delta.states(), may_select);
     });
-}
-
-/// True if the Service may select the pod, before or after its change.
-fn concerns(change: &Delta<Pod>, service: &Service) -> bool {
-    change.states().iter().flatten().any(|pod| may_select(service, pod.metadata.labels.as_ref()))
 }
 
 fn may_select(service: &Service, labels: Option<&Labels>) -> bool {
@@ -54,11 +49,8 @@ mod tests {
         let labels: Labels = (0..60_000).map(|number| (format!("k{number}"), String::new())).collect();
         let service = json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"selector": labels}});
         let service = serde_json::from_value(service).unwrap();
-        let pod = json!({"metadata": {"namespace": "shop", "name": "web", "labels": labels}});
-        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
-        let delta = Delta::Applied { old: Some(Arc::clone(&pod)), new: pod };
         for _ in 0..5000 {
-            assert!(concerns(&delta, &service));
+            assert!(may_select(&service, Some(&labels)));
         }
     }
 }

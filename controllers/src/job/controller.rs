@@ -128,10 +128,8 @@ impl Controller {
         let is_same =
             matches!(delta, Delta::Applied { old: Some(old), new } if old.metadata.labels == new.metadata.labels);
         if !is_same || had_owner {
-            let pod = Arc::clone(pod);
-            self.jobs.queue(namespace, move |job| {
-                let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                may_match_labels(selector, pod.metadata.labels.as_ref())
+            self.jobs.queue_selecting(namespace, &[Some(&**pod)], |job, labels| {
+                may_match_labels(job.spec.as_ref().and_then(|spec| spec.selector.as_ref()), labels)
             });
         }
     }

@@ -112,8 +112,7 @@ impl<K: Kind> Controller<K> {
             return;
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let pod = Arc::clone(pod);
-        self.sets.queue(namespace, move |set| set.may_select(pod.metadata.labels.as_ref()));
+        self.sets.queue_selecting(namespace, &[Some(&**pod)], K::may_select);
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {

@@ -113,8 +113,9 @@ impl Controller {
         if controller_of(&pod.metadata).is_some() {
             return;
         }
-        let pod = Arc::clone(pod);
-        self.sets.queue(namespace, move |set| may_match_labels(Some(&set.spec.selector), pod.metadata.labels.as_ref()));
+        self.sets.queue_selecting(namespace, &[Some(&**pod)], |set, labels| {
+            may_match_labels(Some(&set.spec.selector), labels)
+        });
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, Failure> {
