@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Accounts reconciled at a time (kube-controller-manager: `--concurrent-serviceaccount-token-syncs`).
 const WORKERS: usize = 5;
+/// Longer names of accounts are truncated, which keeps the keys of the queue small. They are still too long to be valid.
+const NAME_BYTES_MAX: usize = 512;
 
 /// Starts the controller. It uses the identity of the controller manager, because no controller's role permits writing
 /// Secrets.
@@ -26,7 +28,7 @@ pub(super) fn start(context: &Context) {
     let (keys, own) = (queue.clone(), Arc::clone(&controller));
     context.informers.token_secrets.on_change(move |delta| {
         let meta = &delta.object().metadata;
-        let Some(account) = annotation(meta, ACCOUNT_NAME) else { return };
+        let Some(account) = account_name(delta.object()) else { return };
         let account = Key::new(meta.namespace.clone().unwrap_or_default(), account);
         if matches!(delta, Delta::Deleted(_)) {
             own.gone.lock().entry(account.clone()).or_default().push(name(meta).to_owned());
@@ -36,7 +38,7 @@ pub(super) fn start(context: &Context) {
     let (keys, informers) = (queue.clone(), Arc::clone(&context.informers));
     context.on_new_root_ca(move || {
         for secret in informers.token_secrets.index().list() {
-            let Some(account) = annotation(&secret.metadata, ACCOUNT_NAME) else { continue };
+            let Some(account) = account_name(&secret) else { continue };
             keys.add(Key::new(secret.metadata.namespace.clone().unwrap_or_default(), account));
         }
     });
@@ -68,7 +70,7 @@ impl Controller {
         let mut account = self.account(key).await?;
         self.drop_references(key, account.as_deref()).await?;
         for secret in self.informers.token_secrets.index().in_namespace(&key.namespace) {
-            if annotation(&secret.metadata, ACCOUNT_NAME) != Some(key.name.as_str()) {
+            if account_name(&secret) != Some(key.name.as_str()) {
                 continue;
             }
             let mut step = plan::plan(&secret, account.as_deref(), &self.options.root_ca_pem.borrow());
@@ -145,4 +147,8 @@ impl Controller {
     fn secrets(&self, secret: &Secret) -> Api<Secret> {
         Api::namespaced(self.client.clone(), secret.metadata.namespace.as_deref().unwrap_or_default())
     }
+}
+
+fn account_name(secret: &Secret) -> Option<&str> {
+    annotation(&secret.metadata, ACCOUNT_NAME).map(|name| &name[..name.floor_char_boundary(NAME_BYTES_MAX)])
 }

@@ -126,3 +126,16 @@ async fn a_name_that_does_not_fit_into_a_url_is_not_retried() {
     let controller = Controller::new(&testing::context(&Server::default().client()));
     controller.reconcile(&Key::new("a", "x".repeat(200_000))).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_secret_with_a_long_account_name_is_reconciled_under_a_short_key() {
+    let path = "/api/v1/namespaces/a/secrets/long";
+    let annotations = json!({ plan::ACCOUNT_NAME: "x".repeat(200_000) });
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": plan::TYPE,
+        "metadata": {"name": "long", "namespace": "a", "annotations": annotations}});
+    let server = Server::with([(path, secret.clone())]);
+    let context = testing::context(&server.client());
+    context.informers.token_secrets.apply(testing::typed(secret));
+    Controller::new(&context).reconcile(&Key::new("a", "x".repeat(512))).await.unwrap();
+    assert_eq!(server.writes(), [format!("DELETE {path}")]);
+}
