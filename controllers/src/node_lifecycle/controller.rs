@@ -2,7 +2,7 @@
 
 use super::plan::{self, Eviction};
 use super::zones::Zones;
-use crate::objects::{is_terminating, name, uid};
+use crate::objects::{charge_comparison, is_terminating, name, uid};
 use crate::{Context, pods};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
@@ -172,6 +172,7 @@ impl Controller {
         }
         let (mut next, mut outcome) = (None, Ok(()));
         for pod in pods {
+            charge_comparison(pod.spec.as_ref().and_then(|spec| spec.tolerations.as_ref()).map_or(0, Vec::len)).await;
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let seen = self.planned.lock().get(own).and_then(|planned| planned.get(uid(&pod.metadata)).copied());
             match plan::eviction(&pod, taints, seen.unwrap_or(now), now) {
@@ -241,5 +242,43 @@ impl Controller {
 
     fn pods_on(&self, node: &str) -> Vec<Arc<Pod>> {
         self.context.informers.pods.index().on_node(node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{self, typed};
+    use api_client::testing::Server;
+
+    #[tokio::test]
+    async fn other_tasks_run_between_pods_with_many_tolerations() {
+        let context = testing::context(&Server::default().client());
+        let tolerations = vec![json!({"operator": "Exists"}); 10_000];
+        for number in 0..5 {
+            let metadata = json!({"name": number.to_string(), "namespace": "a"});
+            let spec = json!({"nodeName": "n", "tolerations": tolerations});
+            context.informers.pods.apply(typed(json!({"metadata": metadata, "spec": spec})));
+        }
+        let controller = Controller {
+            client: context.client.clone(),
+            recorder: context.recorder.clone(),
+            evictions: context.recorder.clone(),
+            context,
+            heartbeats: Mutex::default(),
+            marked: Mutex::default(),
+            evicted: Mutex::default(),
+            planned: Mutex::default(),
+            zones: Mutex::default(),
+        };
+        let node: Node =
+            typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [{"key": "x", "effect": "NoExecute"}]}}));
+        let (mut work, mut polls) = (Box::pin(controller.evict(&node, Timestamp::now())), 0);
+        let counting = std::future::poll_fn(|task| {
+            polls += 1;
+            work.as_mut().poll(task)
+        });
+        assert_eq!(counting.await.unwrap(), None);
+        assert!(polls >= 5, "{polls}");
     }
 }
