@@ -1,5 +1,8 @@
 //! Logs on standard error or in files: text for people, JSON for machines; `RAFTSMAN_LOG` filters as `tracing`'s `EnvFilter`.
 
+mod limits;
+
+use limits::Limited;
 use std::fs::File;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
@@ -31,8 +34,8 @@ fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) {
     // A failed write would be reported with `eprintln!`, which panics if standard error is a file on a full disk.
     let builder = tracing_subscriber::fmt().log_internal_errors(false).with_env_filter(filter).with_writer(writer);
     let outcome = match format {
-        Format::Text => builder.with_ansi(false).try_init(),
-        Format::Json => builder.json().try_init(),
+        Format::Text => builder.with_ansi(false).map_event_format(|inner| Limited::new(inner, format)).try_init(),
+        Format::Json => builder.json().map_event_format(|inner| Limited::new(inner, format)).try_init(),
     };
     if outcome.is_err() {
         tracing::debug!("logs were already set up");
@@ -44,9 +47,59 @@ mod tests {
     use super::*;
     use std::process::Command;
 
+    const IN_CHILD: &str = "LOGS_TEST_IN_CHILD";
+
+    /// Runs `test` in a child process, and returns the log of `events`; `None` in the child.
+    fn log_of(test: &str, format: Format, events: fn()) -> Option<String> {
+        if std::env::var_os(IN_CHILD).is_some() {
+            init(format, "debug");
+            events();
+            return None;
+        }
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.arg(test).env(IN_CHILD, "1").env_remove("RAFTSMAN_LOG").output().unwrap();
+        Some(String::from_utf8(output.stderr).unwrap())
+    }
+
+    #[test]
+    fn a_flood_drops_only_its_own_lines() {
+        let events = || {
+            for _ in 0..5000 {
+                tracing::warn!("flood");
+                tracing::debug!("detail");
+            }
+            tracing::warn!("other");
+        };
+        let Some(log) = log_of("a_flood_drops_only_its_own_lines", Format::Text, events) else { return };
+        let [flood, detail, other] = ["flood", "detail", "other"].map(|message| log.matches(message).count());
+        assert!((100..2500).contains(&flood), "{flood}");
+        assert_eq!((detail, other), (5000, 1));
+    }
+
+    #[test]
+    fn a_value_cannot_forge_a_line() {
+        let events = || tracing::warn!(error = %"c\r\n\x1b[2K", "a\nb");
+        let Some(log) = log_of("a_value_cannot_forge_a_line", Format::Text, events) else { return };
+        assert!(log.ends_with("a\\nb error=c\\r\\n\\u{1b}[2K\n"), "{log:?}");
+    }
+
+    #[test]
+    fn a_long_line_of_text_is_cut() {
+        let events = || tracing::warn!("{}", "€".repeat(20_000));
+        let Some(log) = log_of("a_long_line_of_text_is_cut", Format::Text, events) else { return };
+        assert!(log.len() < 10_000 && log.ends_with("€[cut]\n"), "{}", log.len());
+    }
+
+    #[test]
+    fn a_long_line_of_json_is_cut_and_stays_valid() {
+        let events = || tracing::warn!(a = "\x01".repeat(20_000), b = "\"".repeat(20_000), c = "kept");
+        let Some(log) = log_of("a_long_line_of_json_is_cut_and_stays_valid", Format::Json, events) else { return };
+        assert!(log.len() < 20_000, "{}", log.len());
+        assert!(log.contains(r#"\u0001[cut]","b":"\""#) && log.contains(r#"\"[cut]","c":"kept"}"#), "{log}");
+    }
+
     #[test]
     fn a_log_on_a_full_disk_causes_no_panic() {
-        const IN_CHILD: &str = "LOGS_TEST_IN_CHILD";
         if std::env::var_os(IN_CHILD).is_some() {
             init(Format::Text, "info");
             tracing::error!("this line is lost");
