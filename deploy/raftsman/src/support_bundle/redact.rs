@@ -7,7 +7,7 @@ use regex::{Captures, Regex};
 
 const REDACTED: &str = "[redacted]";
 
-/// The first group of each pattern is kept, and the rest of the match is removed.
+/// The groups of each pattern are kept, and the rest of the match is removed.
 const PATTERNS: [&str; 11] = [
     // A private key, also with headers or with a prefix in each line. If its END line is missing, the match ends with the base64.
     concat!(
@@ -33,7 +33,7 @@ const PATTERNS: [&str; 11] = [
     // Such a key within a line. `token:` and `secret:` alone are left out, because the cause of an error often follows them.
     r#"(?i)((?:[a-z_-]token|password|passwd|[a-z_-]secret|api[_-]?key): +(?:\\?")?)[^\s"\\]+"#,
     // These two keys, if only one word follows in the line.
-    r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|[^\s"\\]+)$"#,
+    r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|[^\s"\\]+)($|\\n)"#,
 ];
 /// At least 32 bytes in base64: an encryption key, a key in a kubeconfig, or one line of a PEM file.
 const BASE64: &str = r"[A-Za-z0-9+/]{43,}={0,2}";
@@ -53,7 +53,7 @@ impl Redactor {
     pub(super) fn apply(&self, text: &str) -> String {
         let mut text = self.continuations.remove(text);
         for pattern in &self.patterns {
-            text = pattern.replace_all(&text, |found: &Captures| format!("{}{REDACTED}", &found[1])).into_owned();
+            text = pattern.replace_all(&text, format!("${{1}}{REDACTED}${{2}}")).into_owned();
         }
         let unless_readable = |found: &Captures| String::from(if is_encoded(&found[0]) { REDACTED } else { &found[0] });
         self.base64.replace_all(&text, unless_readable).into_owned()
@@ -78,6 +78,7 @@ mod tests {
             ("got eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJhIn0.c2ln-_ here", "got [redacted] here"),
             ("abcdef.0123456789abcdef.0f0f", "abcdef.[redacted].0f0f"),
             (of_server.as_str(), "[redacted]"),
+            (r"got token: abc\nnext", r"got token: [redacted]\nnext"),
             ("https://joe:p@ss@mirror.example/v2", "https://[redacted]mirror.example/v2"),
             ("Authorization: Bearer opaque-value", "Authorization: Bearer [redacted]"),
             ("GET /?access_token=abc&page=2", "GET /?access_token=[redacted]&page=2"),
