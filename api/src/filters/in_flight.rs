@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub const READS_IN_FLIGHT_MAX: usize = 400;
 /// Concurrent writes (kube-apiserver's default). Above this, users other than `system:masters` get 429 with Retry-After.
 pub const WRITES_IN_FLIGHT_MAX: usize = 200;
-/// Divisor of the slots: one user gets at most half of them.
+/// Divisor of the slots: one user gets at most half of them; see [`UserInfo::owner`].
 pub const USER_PART: usize = 2;
 /// Divisor of the slots: a quarter is reserved for nodes and the control plane, which must be able to renew their leases
 /// while workloads are busy.
@@ -79,7 +79,7 @@ impl InFlight {
 
     /// The user's counter in each row.
     fn counters(&self, user: &UserInfo) -> [usize; ROWS] {
-        let hash = self.hasher.hash_one(&user.name) as usize;
+        let hash = self.hasher.hash_one(user.owner()) as usize;
         [hash % COUNTERS_PER_ROW, hash / COUNTERS_PER_ROW % COUNTERS_PER_ROW]
     }
 }
@@ -170,6 +170,15 @@ mod tests {
         assert_eq!([by_pod.len(), by_other.len(), by_scheduler.len()], [8, 4, 4]);
         drop(by_pod);
         assert!(enter(&pod).is_ok());
+    }
+
+    #[test]
+    fn the_service_accounts_of_a_namespace_share_their_slots() {
+        let (slots, write) = (InFlight::new(16, 16), info(Method::POST, "/api/v1/pods", ""));
+        let enter = |namespace: &str, name: &str| slots.enter(&write, &UserInfo::service_account(namespace, name, ""));
+        let _taken: Vec<_> = std::iter::from_fn(|| enter("a", "first").ok()).collect();
+        assert_eq!(enter("a", "second").err(), Some(Full));
+        assert!(enter("b", "first").is_ok());
     }
 
     #[test]
