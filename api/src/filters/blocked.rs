@@ -7,7 +7,9 @@ use crate::auth::user::{MASTERS, UserInfo};
 use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
 use crate::follow::{RETRY_INTERVAL, follow};
+use crate::http::{Body, respond};
 use crate::registry::Registry;
+use ::http::Response;
 use ::http::header::{HeaderMap, USER_AGENT};
 use api_machinery::flowcontrol::block::{BLOCKS_MAX, Block, CONFIG_MAP, NAMESPACE, Target};
 use api_machinery::gvk::GroupResource;
@@ -17,8 +19,10 @@ use api_storage::{Predicate, ReadRevision, ResourceStore, StorageError, WatchOpt
 use parking_lot::RwLock;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -153,6 +157,24 @@ impl Permit {
         let has_changed = std::mem::replace(&mut self.checked, changes) != changes;
         has_changed && self.targets.iter().any(|target| self.blocked.find(target).is_some())
     }
+}
+
+/// Waits for the response to a request, or returns 403 if a long-running one is blocked before that. A proxy forwards the body of
+/// its request in this time, without a limit. Other requests have a deadline, and a write would continue in its task.
+pub(crate) async fn unless_revoked(
+    permit: &mut Option<Permit>,
+    info: &RequestInfo,
+    mut response: Pin<&mut impl Future<Output = Response<Body>>>,
+) -> Response<Body> {
+    std::future::poll_fn(|task| {
+        if permit.take_if(|permit| info.is_long_running() && permit.is_revoked()).is_none() {
+            return response.as_mut().poll(task);
+        }
+        let resource = GroupResource { group: info.group(), resource: info.resource() };
+        let status = Status::forbidden(resource, info.name(), "an administrator has blocked such requests");
+        Poll::Ready(respond::status(&status))
+    })
+    .await
 }
 
 /// True for requests that no rule can block: those of administrators, and for health and version.

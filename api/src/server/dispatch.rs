@@ -7,7 +7,7 @@ use crate::auth::jwks;
 use crate::auth::tokens::Tokens;
 use crate::discovery::Discovery;
 use crate::filters::authenticate::Authenticator;
-use crate::filters::blocked::Blocked;
+use crate::filters::blocked::{self, Blocked};
 use crate::filters::capacity::{Capacity, Claim, Rejected};
 use crate::filters::request_info::{BadPath, RequestInfo};
 use crate::filters::{
@@ -263,14 +263,15 @@ impl App {
         let (info, both) = (&cx.info, [&**sender, &*cx.user]);
         let users = if Arc::ptr_eq(sender, &cx.user) { &both[..1] } else { &both[..] };
         // Before the check, so that the permit notices a rule that is added in between.
-        let permit = self.blocked.permit(info, users, request.headers());
+        let mut permit = self.blocked.permit(info, users, request.headers());
         if let Err(status) = users.iter().try_for_each(|user| self.blocked.check(info, user, request.headers())) {
             metrics::request(info, Labels::default(), status.http_code(), None);
             return handlers::reject(info.query(), request.headers(), &status);
         }
         let labels = self.labels(&cx);
         let pending = metrics::Pending::new(&cx, labels, started);
-        let response = self.limited(Arc::clone(&cx), labels, request).await;
+        let response =
+            blocked::unless_revoked(&mut permit, info, pin!(self.limited(Arc::clone(&cx), labels, request))).await;
         pending.finish(response.status().as_u16());
         response.map(|body| body.permitted(permit))
     }

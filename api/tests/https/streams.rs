@@ -181,3 +181,30 @@ async fn a_node_with_the_address_of_the_api_server_gains_no_rights() {
     assert_eq!(admin.post("/api/v1/nodes", node).await.code, 201);
     assert_eq!(admin.get("/api/v1/nodes/n/proxy/metrics").await.code, 403);
 }
+
+#[tokio::test]
+async fn a_proxied_upload_without_a_response_ends_when_its_user_is_blocked() {
+    static FORWARDED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+    let server = server().await;
+    add_pod(&server, |_| {
+        FORWARDED.notify_one();
+        String::new()
+    })
+    .await;
+    server.grant("jane", &["create"], "nodes/proxy", &[]).await;
+    let jane = server.ca.client("jane", "dev");
+    let mut upload = server.dial(Some(&jane)).tls(server.address).await.expect("TLS");
+    let request =
+        "POST /api/v1/nodes/n/proxy/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n";
+    upload.write_all(request.as_bytes()).await.unwrap();
+    FORWARDED.notified().await;
+
+    let block = json!({"metadata": {"name": "blocked-requests"}, "data": {"jane": "user=jane"}});
+    assert_eq!(server.admin().await.post("/api/v1/namespaces/kube-system/configmaps", block).await.code, 201);
+    let mut client = server.dial(Some(&jane)).connect(server.address).await;
+    while !client.get("/api").await.text.contains("has blocked") {}
+    // The invalid chunk also ends an upload that is still forwarded, but with another status.
+    upload.write_all(b"1\r\nb\r\ninvalid\r\n").await.unwrap();
+    let head = read_head(&mut upload).await.unwrap();
+    assert!(head.starts_with("HTTP/1.1 403"), "{head}");
+}
