@@ -12,6 +12,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+/// Conditions of the selector that are evaluated before the task yields, as in the watches of the storage.
+const TURN_CONDITIONS_MAX: usize = 500;
+
 type Items = Vec<Arc<WatchItem>>;
 
 pub(super) struct CustomEvents {
@@ -88,19 +91,37 @@ impl Conversion {
         item.previous().filter(|_| !self.selected.matches_all())
     }
 
+    /// Converts the objects. Each is paired with true if the selector matches it.
+    async fn show(&self, objects: Vec<Arc<Stored>>) -> Result<Vec<(Arc<Stored>, bool)>, Status> {
+        let objects = self.registry.show_events(&self.kind, &self.user, objects).await?;
+        let (mut shown, mut conditions) = (Vec::with_capacity(objects.len()), 0);
+        for object in objects {
+            conditions += self.selected.conditions();
+            if conditions >= TURN_CONDITIONS_MAX {
+                conditions = 0;
+                tokio::task::yield_now().await;
+            }
+            let is_selected = self.selected.matches(&object);
+            shown.push((object, is_selected));
+        }
+        Ok(shown)
+    }
+
     async fn apply(self: Arc<Self>, items: Items) -> Result<Items, Status> {
         let objects: Vec<_> = items.iter().filter_map(|item| item.object().cloned()).collect();
         let previous: Vec<_> = items.iter().filter_map(|item| self.previous(item).cloned()).collect();
-        let objects = self.registry.show_events(&self.kind, &self.user, objects).await?;
-        let mut previous = self.registry.show_events(&self.kind, &self.user, previous).await?.into_iter();
+        let objects = self.show(objects).await?;
+        let mut previous = self.show(previous).await?.into_iter();
         let (mut objects, mut events) = (objects.into_iter(), Items::with_capacity(items.len()));
         for item in items {
-            let Some((stored, shown)) = item.object().and_then(|stored| Some((stored, objects.next()?))) else {
+            let Some((stored, (shown, is_selected))) = item.object().and_then(|stored| Some((stored, objects.next()?)))
+            else {
                 events.push(item);
                 continue;
             };
-            let before = self.previous(&item).and_then(|_| previous.next()).unwrap_or_else(|| Arc::clone(&shown));
-            events.push(match (self.selected.matches(&before), self.selected.matches(&shown)) {
+            let (before, was_selected) =
+                self.previous(&item).and_then(|_| previous.next()).unwrap_or_else(|| (Arc::clone(&shown), is_selected));
+            events.push(match (was_selected, is_selected) {
                 // All watches share the encoding of an unchanged event.
                 (true, true) if Arc::ptr_eq(stored, &shown) => item,
                 (true, true) => WatchItem::object_event(item.kind(), shown),

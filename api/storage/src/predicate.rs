@@ -39,7 +39,7 @@ impl Predicate {
     }
 
     /// Number of conditions, which is the cost of matching an object.
-    pub(crate) fn conditions(&self) -> usize {
+    pub fn conditions(&self) -> usize {
         let labels = self.labels.as_ref().map_or(0, |labels| labels.requirements().len());
         labels + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
     }

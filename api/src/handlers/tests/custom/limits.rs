@@ -254,3 +254,18 @@ async fn a_list_with_many_conditions_on_selectable_fields_yields() {
     assert_eq!(reply.expect(200)["items"].as_array().unwrap().len(), 50);
     assert!(polls >= 15, "{polls}");
 }
+
+#[tokio::test]
+async fn a_watch_with_many_conditions_on_selectable_fields_yields() {
+    let server = Server::with_hats().await;
+    for number in 0..40 {
+        let color = if number == 39 { "tan" } else { "red" };
+        server.post(HATS, &hat(&format!("h{number:02}"), json!({"color": color}))).await.expect(201);
+    }
+    // Waits until the cache has all objects.
+    server.get(HATS).await.expect(200);
+    let path = format!("{HATS}?watch=1&resourceVersion=0&fieldSelector={}", "spec.color!%3Dred,".repeat(1_000));
+    let mut events = Events::open(&server, &path, "*/*").await;
+    let (_, polls) = count_polls(events.expect("ADDED", "h39")).await;
+    assert!(polls >= 30, "{polls}");
+}
