@@ -175,6 +175,8 @@ impl Moved {
                 Ok(()) | Err(Errno::NOENT) => return Ok(()),
                 // The name is in use: try the next number.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
+                // The top folder needs another block. Free space until the move succeeds or the folder is gone.
+                Err(Errno::NOSPC | Errno::DQUOT) => prune(from, name)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -195,6 +197,25 @@ fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved) -> io::Result<()> {
     }
     // Entries that have appeared in the meantime are removed by the next attempt.
     remove_empty(top, name).map(drop)
+}
+
+/// Removes a folder if it is empty, and otherwise at least one entry below it. This needs no free space, but is too slow for whole
+/// trees: each call descends along one path to its end.
+fn prune(parent: &OwnedFd, name: &CStr) -> io::Result<()> {
+    if remove_empty(parent, name)? {
+        return Ok(());
+    }
+    let mut next = Some(open(parent, name)?);
+    while let Some(folder) = next.take() {
+        for inner in names(&folder)? {
+            let inner = inner?;
+            if !unlink(&folder, &inner)? && !remove_empty(&folder, &inner)? {
+                next = Some(open(&folder, &inner)?);
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 fn open(at: impl AsFd, path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
@@ -283,6 +304,24 @@ mod tests {
         assert!((3 << 20..(4 << 20) + folders).contains(&used), "{used}");
         remove(&folder).unwrap();
         assert!(!folder.exists());
+    }
+
+    #[test]
+    fn nested_folders_are_removed_from_a_full_disk() {
+        let root = tempfile::tempdir().unwrap();
+        // Not tmpfs, whose folders take no blocks.
+        let script = "truncate -s 4M image; mkfs.ext4 -q -b 1024 -N 4096 image; mkdir disk; mount -o loop image disk";
+        let mounted = std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
+        if !mounted.unwrap().success() {
+            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
+        }
+        let [disk, folder] = ["disk", "disk/volume"].map(|path| root.path().join(path));
+        let full = (0..4096).find_map(|number| fs::create_dir_all(folder.join(format!("a/{number}/b/c"))).err());
+        let (removed, is_left) = (remove(&folder), folder.exists());
+        rustix::mount::unmount(&disk, rustix::mount::UnmountFlags::DETACH).unwrap();
+        assert_eq!(full.unwrap().kind(), io::ErrorKind::StorageFull);
+        removed.unwrap();
+        assert!(!is_left);
     }
 
     #[test]
