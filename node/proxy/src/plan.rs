@@ -32,7 +32,7 @@ const SEARCHES_PER_COST: usize = 100;
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub(crate) routes: BTreeMap<Frontend, Route>,
-    cost: usize,
+    pub(crate) cost: usize,
 }
 
 impl Plan {

@@ -25,6 +25,8 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Time between checks that the rules still exist.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The proxy yields after each plan with a higher cost. With tokio's budget alone, it would compute 128 plans in a row.
+const SMALL_PLAN_COST_MAX: usize = 1000;
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The objects that the proxy reads.
@@ -139,7 +141,9 @@ impl Proxy {
         let services = std::mem::take(&mut *self.pending.services.lock());
         let _timer = (!services.is_empty()).then(|| metrics::SYNC_SECONDS.start_timer());
         for key in services {
-            self.replan(&key);
+            if self.replan(&key) > SMALL_PLAN_COST_MAX {
+                tokio::task::yield_now().await;
+            }
             tokio::task::consume_budget().await;
         }
         let changes = self.table.take_changes();
@@ -184,7 +188,8 @@ impl Proxy {
         self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
     }
 
-    pub(crate) fn replan(&mut self, key: &Key) {
+    /// Updates the routes of a Service in the table. Returns the cost of its plan, including the routes that are not served.
+    pub(crate) fn replan(&mut self, key: &Key) -> usize {
         let slices = slices::of_service(self.informers.slices.index(), key);
         let service = self.informers.services.index().get(key);
         let mut plan =
@@ -200,6 +205,7 @@ impl Proxy {
             plan.remove_backends_in(&self.networks);
         }
         self.table.set(key, plan.routes);
+        plan.cost
     }
 
     /// Removes the parts of a plan that exceed the limits of its namespace.

@@ -6,6 +6,7 @@ use crate::{Informers, Mode, Options};
 use api_client::{Informer, Key};
 use serde_json::{Value, from_value, json};
 use std::collections::BTreeSet;
+use std::task::Poll;
 
 pub(super) const CLUSTER_IPS: [&str; 2] = ["10.96.0.5:80", "[fd96::5]:80"];
 pub(super) const NODE_PORT: &str = "192.0.2.1:30080";
@@ -76,6 +77,23 @@ fn the_routes_of_a_namespace_are_limited() {
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
         assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), json!({"spec": spec})), served, "{number}");
     }
+}
+
+#[test]
+fn other_tasks_run_between_the_plans_of_large_services() {
+    let Some(lab) = Lab::new("yield") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let before = node.proxy.table.all().len();
+    let ports: Vec<_> = (1..=1000).map(|port| json!({"port": port})).collect();
+    for number in 1..=2 {
+        let metadata = json!({"namespace": "a", "name": format!("web-{number}")});
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
+        node.informers.services.apply(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
+    }
+    let mut sync = Box::pin(node.proxy.sync());
+    let first_poll = std::future::poll_fn(move |context| Poll::Ready(sync.as_mut().poll(context)));
+    assert!(lab.block_on(first_poll).is_pending());
+    assert_eq!(node.proxy.table.all().len(), before + ports.len());
 }
 
 #[test]
