@@ -99,7 +99,9 @@ impl Controller {
 
     fn job_changed(&self, delta: &Delta<Job>) {
         let job = delta.object();
-        if matches!(delta, Delta::Deleted(_)) || end_of(job).is_some() {
+        // Not at each update of a finished Job: a tenant can make it the owner of any number of pods.
+        let was_finished = matches!(delta, Delta::Applied { old: Some(old), .. } if end_of(old).is_some());
+        if matches!(delta, Delta::Deleted(_)) || (end_of(job).is_some() && !was_finished) {
             self.orphans.add_pods_of(job);
         }
         let is_status_only = matches!(delta, Delta::Applied { old: Some(old), new }

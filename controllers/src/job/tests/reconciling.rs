@@ -109,3 +109,21 @@ async fn the_name_of_an_owner_cannot_start_a_watch() {
     assert_eq!(server.requests()[0], "GET /apis/batch/v1/namespaces/a/jobs/%3Fwatch%3D1");
     outcome.unwrap();
 }
+
+#[tokio::test]
+async fn the_pods_of_a_finished_job_are_not_read_at_each_update() {
+    let context = testing::context(&Server::default().client());
+    let controller = Controller::new(&context);
+    let (queue, mut job) = (&controller.orphans.queue, job(json!({})));
+    context.informers.jobs.apply(testing::typed(job.clone()));
+    context.informers.pods.apply(testing::typed(pod("Pending", &["batch.kubernetes.io/job-tracking"])));
+    assert!(queue.is_empty());
+    job["status"] = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+    job["metadata"]["resourceVersion"] = json!("1");
+    context.informers.jobs.apply(testing::typed(job.clone()));
+    assert_eq!(queue.len(), 1);
+    queue.done(&queue.next().await);
+    job["metadata"]["resourceVersion"] = json!("2");
+    context.informers.jobs.apply(testing::typed(job));
+    assert!(queue.is_empty());
+}
