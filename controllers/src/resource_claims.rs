@@ -31,6 +31,20 @@ struct Controller {
 }
 
 pub fn start(context: &Context) {
+    let (pods, claims) = follow(context);
+    let controller = Arc::new(Controller {
+        client: (context.client_for)(NAME),
+        recorder: context.recorder.named("resource_claim"),
+        informers: Arc::clone(&context.informers),
+        writes: Writes::new(&context.informers.resource_claims),
+    });
+    let own = Arc::clone(&controller);
+    worker::start(&pods, WORKERS, &context.supervisor, move |key| Arc::clone(&own).sync_pod(key));
+    worker::start(&claims, WORKERS, &context.supervisor, move |key| Arc::clone(&controller).sync_claim(key));
+}
+
+/// Returns the queues of pods and of claims, which the informers fill.
+fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
     let (pods, claims) = (Queue::with_backoff_max("resource_claim_pod", RETRY_MAX), Queue::new("resource_claim"));
     let (pod_keys, claim_keys, known) = (pods.clone(), claims.clone(), Arc::clone(&context.informers.resource_claims));
     context.informers.pods.on_change(move |delta| {
@@ -51,15 +65,7 @@ pub fn start(context: &Context) {
     });
     let keys = claims.clone();
     context.informers.resource_claims.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
-    let controller = Arc::new(Controller {
-        client: (context.client_for)(NAME),
-        recorder: context.recorder.named("resource_claim"),
-        informers: Arc::clone(&context.informers),
-        writes: Writes::new(&context.informers.resource_claims),
-    });
-    let own = Arc::clone(&controller);
-    worker::start(&pods, WORKERS, &context.supervisor, move |key| Arc::clone(&own).sync_pod(key));
-    worker::start(&claims, WORKERS, &context.supervisor, move |key| Arc::clone(&controller).sync_claim(key));
+    (pods, claims)
 }
 
 /// True if no container of the pod runs or will run.
