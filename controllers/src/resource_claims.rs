@@ -8,7 +8,7 @@ use crate::objects::{is_finished, is_terminating, node_name, uid};
 use crate::{Context, Informers};
 use api_client::devices::claims_of_pod;
 use api_client::worker;
-use api_client::{Key, Queue, Recorder, Writes};
+use api_client::{Delta, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::Client;
@@ -56,11 +56,15 @@ fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
         claims_of_pod(pod)
             .filter_map(|(_, name)| name.get())
             .for_each(|name| claim_keys.add(Key::new(&key.namespace, name)));
-        known
-            .index()
-            .owned_by(&key.namespace, uid(&pod.metadata))
-            .iter()
-            .for_each(|claim| claim_keys.add(Key::of(claim.as_ref())));
+        // Not at each update of the pod: a tenant can make it the owner of any number of claims.
+        let was_done = matches!(delta, Delta::Applied { old: Some(old), .. } if is_done(old));
+        if matches!(delta, Delta::Deleted(_)) || (is_done(pod) && !was_done) {
+            known
+                .index()
+                .owned_by(&key.namespace, uid(&pod.metadata))
+                .iter()
+                .for_each(|claim| claim_keys.add(Key::of(claim.as_ref())));
+        }
         pod_keys.add(key);
     });
     let keys = claims.clone();
@@ -76,7 +80,7 @@ fn is_done(pod: &Pod) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{recorder, typed};
+    use crate::testing::{context, recorder, typed};
     use api_client::Cached;
     use api_client::testing::Server;
     use serde_json::{Value, json};
@@ -110,5 +114,26 @@ mod tests {
         controller.sync_claim(Key::new("a", "released")).await.unwrap();
         assert_eq!(server.writes().iter().filter(|write| write.contains("/resourceclaims")).count(), 3);
         assert_eq!(server.objects().iter().filter(|(_, object)| object["spec"] == spec).count(), 3);
+    }
+
+    #[tokio::test]
+    async fn the_claims_that_a_pod_owns_are_not_read_at_each_update() {
+        let context = context(&Server::default().client());
+        let (_, claims) = follow(&context);
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true});
+        let claim = json!({"metadata": {"name": "c", "namespace": "a", "ownerReferences": [owner]}, "spec": {}});
+        context.informers.resource_claims.apply(typed(claim));
+        for (version, phase, queued) in [("1", "Running", 0), ("2", "Failed", 1), ("3", "Failed", 0)] {
+            while !claims.is_empty() {
+                claims.done(&claims.next().await);
+            }
+            let metadata = json!({"name": "p", "namespace": "a", "uid": "p", "resourceVersion": version});
+            let spec = json!({"resourceClaims": [{"name": "x", "resourceClaimTemplateName": "t"}]});
+            let pod = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}});
+            context.informers.pods.apply(typed(pod));
+            assert_eq!(claims.len(), queued, "version {version}");
+        }
+        context.informers.pods.delete(&Key::new("a", "p"));
+        assert_eq!(claims.len(), 1);
     }
 }
