@@ -54,8 +54,8 @@ fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
         }
         let key = Key::of(pod);
         claims_of_pod(pod)
-            .filter_map(|(_, name)| name.get())
-            .for_each(|name| claim_keys.add(Key::new(&key.namespace, name)));
+            .filter_map(|(_, name)| known.index().existing_key(&key.namespace, name.get()?))
+            .for_each(|claim| claim_keys.add(claim));
         // Not at each update of the pod: a tenant can make it the owner of any number of claims.
         let was_done = matches!(delta, Delta::Applied { old: Some(old), .. } if is_done(old));
         if matches!(delta, Delta::Deleted(_)) || (is_done(pod) && !was_done) {
@@ -135,5 +135,14 @@ mod tests {
         }
         context.informers.pods.delete(&Key::new("a", "p"));
         assert_eq!(claims.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_resource_claim_that_does_not_exist_is_not_queued() {
+        let context = context(&Server::default().client());
+        let (_, claims) = follow(&context);
+        let spec = json!({"resourceClaims": [{"name": "x", "resourceClaimName": "missing"}]});
+        context.informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})));
+        assert!(claims.is_empty());
     }
 }
