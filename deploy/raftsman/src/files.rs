@@ -136,7 +136,13 @@ fn check_not_shared(path: &Path, mode: u32) -> Result<()> {
 fn write(path: &Path, content: &[u8], mode: u32, replaced: Option<fs::Metadata>) -> Result<()> {
     let folder = path.parent().context("a file lies in a folder")?;
     let part = path.with_extension("part");
+    let has_wanted_access = replaced.is_some() || is_own_file(path, mode);
     let written = (|| -> std::io::Result<()> {
+        // A server must start on a full disk, where only its store can release space.
+        if has_wanted_access && fs::read(path).is_ok_and(|old| old == content) {
+            File::open(path)?.sync_all()?;
+            return File::open(folder)?.sync_all();
+        }
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&part)?;
         // The file may exist already, with another mode.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
@@ -152,6 +158,13 @@ fn write(path: &Path, content: &[u8], mode: u32, replaced: Option<fs::Metadata>)
         File::open(folder)?.sync_all()
     })();
     written.with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// True for a regular file of this process's user with this mode.
+fn is_own_file(path: &Path, mode: u32) -> bool {
+    let user = rustix::process::geteuid().as_raw();
+    fs::symlink_metadata(path)
+        .is_ok_and(|found| found.is_file() && found.uid() == user && found.mode() & 0o7777 == mode)
 }
 
 #[cfg(test)]
@@ -187,5 +200,18 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let error = read_private(&path).unwrap_err().to_string();
         assert!(error.ends_with("can be read by others (mode 0644): chmod 600 it"), "{error}");
+    }
+
+    #[test]
+    fn an_unchanged_file_needs_no_disk_space() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("settings.toml");
+        write_public(&path, b"old").unwrap();
+        // As on a full disk, the new file cannot be written.
+        fs::create_dir(path.with_extension("part")).unwrap();
+        write_public(&path, b"old").unwrap();
+        rewrite_private(&path, b"old").unwrap();
+        assert!(write_public(&path, b"new").is_err());
+        assert!(write_private(&path, b"old").is_err(), "the mode must change");
     }
 }
