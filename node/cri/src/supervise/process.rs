@@ -3,7 +3,7 @@
 use rustix::process::{Pid, Signal, kill_process};
 use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// Time between two checks if a process that is not a child has ended.
 const STOP_PERIOD: Duration = Duration::from_millis(100);
-/// A log longer than this is copied to `containerd.log.1` and emptied. Each failed probe adds a line.
+/// A log longer than this is emptied, and this much of its end is kept in `containerd.log.1`. A failed probe can add 240 KB.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// Time between two checks of the log's length.
-const LOG_PERIOD: Duration = Duration::from_secs(60);
+const LOG_PERIOD: Duration = Duration::from_secs(5);
 
 pub(super) fn log_file(directory: &Path) -> PathBuf {
     directory.join("containerd.log")
@@ -60,13 +60,21 @@ async fn keep_log_short(log: PathBuf) -> Infallible {
     }
 }
 
-/// Copies a log that is too long and empties it. It cannot be renamed, because containerd keeps it open.
+/// Copies the end of a log that is too long and empties it. It cannot be renamed, because containerd keeps it open.
 fn cut_log(path: &Path, bytes_max: u64) -> io::Result<()> {
-    if fs::metadata(path)?.len() > bytes_max {
-        fs::copy(path, path.with_extension("log.1"))?;
-        File::options().write(true).open(path)?.set_len(0)?;
+    let found = fs::metadata(path)?;
+    if found.len() <= bytes_max {
+        return Ok(());
     }
-    Ok(())
+    let mut log = File::options().read(true).write(true).open(path)?;
+    log.seek(SeekFrom::Start(found.len() - bytes_max))?;
+    let copied = File::create(path.with_extension("log.1")).and_then(|mut copy| {
+        copy.set_permissions(found.permissions())?;
+        io::copy(&mut (&log).take(bytes_max), &mut copy)
+    });
+    // Also after a failed copy: the log itself may have filled the disk.
+    log.set_len(0)?;
+    copied.map(drop)
 }
 
 /// Stops the containerd that a killed agent left running in this directory. It would keep the database locked.
@@ -135,6 +143,17 @@ mod tests {
         cut_log(&path, 9).unwrap();
         log.write_all(b"next").unwrap();
         let read = |path: &Path| fs::read_to_string(path).unwrap();
-        assert_eq!((read(&path), read(&path.with_extension("log.1"))), ("next".to_owned(), "0123456789".to_owned()));
+        assert_eq!((read(&path), read(&path.with_extension("log.1"))), ("next".to_owned(), "123456789".to_owned()));
+    }
+
+    #[test]
+    fn a_long_log_is_emptied_on_a_full_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = log_file(folder.path());
+        fs::write(&path, "0123456789").unwrap();
+        // As on a full disk, the copy cannot be written.
+        fs::create_dir(path.with_extension("log.1")).unwrap();
+        assert!(cut_log(&path, 9).is_err());
+        assert_eq!(fs::metadata(&path).unwrap().len(), 0);
     }
 }
