@@ -187,3 +187,20 @@ async fn a_pod_that_has_succeeded_keeps_its_result_if_it_is_evicted_while_its_si
         assert_eq!((status["phase"].as_str(), status["reason"].as_str()), (Some(phase), reason));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_eviction_frees_empty_dirs_although_containers_cannot_be_removed() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
+    pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
+    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+    std::fs::create_dir_all(&empty_dir).unwrap();
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("remove_container", Fault::KeepsFailing);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let (mut options, mut real) = options(folder.path());
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("remove_container") && !empty_dir.exists()).await;
+}

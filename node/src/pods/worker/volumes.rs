@@ -55,6 +55,12 @@ impl Worker {
     /// Removes the volumes of a pod that has ended, once. The pod can stay in the API server for days, and its volumes would
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        // The runtime may need the space of the volumes to remove a container.
+        let removed = self.remove_containers_under_pressure(pod, observed).await;
+        self.release_volumes(pod).await.and(removed)
+    }
+
+    async fn remove_containers_under_pressure(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         if self.shared.state.borrow().pressure.disk {
             // The disk may be full because of the pod's writable layers and logs.
             for one in &observed.containers {
@@ -62,6 +68,10 @@ impl Worker {
                 self.remove_container_files(pod, one).await;
             }
         }
+        Ok(())
+    }
+
+    async fn release_volumes(&mut self, pod: &Pod) -> Result<(), Failure> {
         let Some(setup) = self.shared.setup.clone().filter(|_| !self.has_removed_volumes) else { return Ok(()) };
         self.volumes = storage::State::default();
         self.shared.release(uid(pod)).await?;
