@@ -18,6 +18,7 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -85,8 +86,14 @@ impl Controller {
         });
         let controller = Arc::clone(self);
         self.context.informers.revisions.on_change(move |delta| controller.child_changed(delta.object()));
-        let controller = Arc::clone(self);
-        self.context.informers.nodes.on_change(move |delta| controller.node_changed(delta));
+        // The queue has only one key, so that one run handles many changes of nodes.
+        let (changes, controller) = (Queue::new("daemonset_nodes"), Arc::clone(self));
+        worker::start(&changes, 1, &self.context.supervisor, move |_| Arc::clone(&controller).queue_all());
+        self.context.informers.nodes.on_change(move |delta| {
+            if changes_placement(delta) {
+                changes.add(Key::default());
+            }
+        });
     }
 
     /// A change of a pod or a revision concerns its owner, or every set that may adopt it.
@@ -107,18 +114,12 @@ impl Controller {
         }
     }
 
-    /// Heartbeats do not change where pods may run.
-    fn node_changed(&self, delta: &Delta<Node>) {
-        let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
-        if let Delta::Applied { old: Some(old), new } = delta
-            && old.metadata.labels == new.metadata.labels
-            && taints(old) == taints(new)
-        {
-            return;
-        }
+    async fn queue_all(self: Arc<Self>) -> Result<Next, Infallible> {
         for set in self.context.informers.daemon_sets.index().list() {
+            tokio::task::coop::consume_budget().await;
             self.queue.add(Key::of(set.as_ref()));
         }
+        Ok(Next::Wait)
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
@@ -243,4 +244,11 @@ impl Controller {
             Err(error) => Err(error),
         }
     }
+}
+
+/// True if the change can affect where pods may run. Heartbeats cannot.
+fn changes_placement(delta: &Delta<Node>) -> bool {
+    let Delta::Applied { old: Some(old), new } = delta else { return true };
+    let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
+    old.metadata.labels != new.metadata.labels || taints(old) != taints(new)
 }

@@ -196,3 +196,14 @@ async fn other_tasks_run_while_many_nodes_are_checked() {
     counting.await.unwrap();
     assert!(polls > 20, "{polls}");
 }
+
+#[tokio::test]
+async fn a_worker_queues_the_sets_after_a_change_of_a_node() {
+    let context = testing::context(&Server::default().client());
+    let controller = Controller::new(&context);
+    context.informers.daemon_sets.apply(set(json!({})));
+    controller.queue.done(&controller.queue.next().await);
+    context.informers.nodes.apply(Node::clone(&node("n1", "")));
+    assert!(controller.queue.is_empty());
+    assert_eq!(controller.queue.next().await.name, "agent");
+}
