@@ -3,6 +3,7 @@
 use crate::files::{by_descriptor, tree};
 use crate::tasks::blocking;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, stat, statvfs};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, mount_remount, unmount};
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -15,6 +16,8 @@ use tokio::sync::{Semaphore, oneshot};
 /// The kernel's list of mounts. `mountinfo` also has the source folder of each bind mount, and a container can move the folder of a
 /// `subPath` to a path of any length.
 const MOUNTS: &str = "/proc/self/mounts";
+/// Maximum number of removals that search the list at the same time. Further ones wait. Pods can make it tens of megabytes long.
+const SEARCHES_MAX: usize = 16;
 /// Maximum number of threads that unmount volumes. Further pods wait for their removal.
 const UNMOUNT_THREADS_MAX: usize = 8192;
 /// The options that restrict a bind mount, with their flags for `mount` and from `statvfs`.
@@ -27,6 +30,7 @@ const RESTRICTIONS: [(&str, MountFlags, StatVfsMountFlags); 5] = [
 ];
 const ST_NOSYMFOLLOW: StatVfsMountFlags = StatVfsMountFlags::from_bits_retain(0x2000);
 
+static SEARCHES: Semaphore = Semaphore::const_new(SEARCHES_MAX);
 static UNMOUNT_THREADS: Semaphore = Semaphore::const_new(UNMOUNT_THREADS_MAX);
 
 /// Mounts a memory file system with this mode and group on the folder, unless one is mounted there.
@@ -75,11 +79,17 @@ pub(crate) fn restrict(point: &Path, restrictions: &[&'static str]) -> io::Resul
 /// # Errors
 /// The kernel's list of mounts cannot be read.
 pub fn is_mounted(path: &Path) -> io::Result<bool> {
-    let path = &as_listed(path);
-    Ok(below(&fs::read(MOUNTS)?, path).iter().any(|one| one == path))
+    match look_up(path) {
+        Ok(()) | Err(Errno::NOENT) => Ok(false),
+        Err(Errno::XDEV) => Ok(true),
+        Err(_) => {
+            let path = &as_listed(path);
+            Ok(below(&fs::read(MOUNTS)?, path).contains(path))
+        }
+    }
 }
 
-/// As [`is_mounted`], on a thread for blocking work. Pods can make the kernel's list megabytes long.
+/// As [`is_mounted`], on a thread for blocking work.
 pub(crate) async fn is_mounted_async(path: &Path) -> io::Result<bool> {
     let path = path.to_owned();
     blocking(move || is_mounted(&path)).await
@@ -91,6 +101,9 @@ pub(crate) async fn is_mounted_async(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// A mount remains, in which case nothing is removed, or a file cannot be removed.
 pub fn remove(folder: &Path) -> io::Result<()> {
+    if is_missing(folder) {
+        return Ok(());
+    }
     let folder = &as_listed(folder);
     unmount_all(folder)?;
     tree::remove(folder)
@@ -99,9 +112,16 @@ pub fn remove(folder: &Path) -> io::Result<()> {
 /// As [`remove`], with a separate thread for the unmounts. Even with `DETACH`, the last unmount of an NFS volume can wait for its
 /// server for any time, and other pods need the threads for blocking work.
 pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
-    let (listed, mounted) = (folder.clone(), folder.clone());
-    let points = blocking(move || Ok(below(&fs::read(MOUNTS)?, &as_listed(&listed)).len())).await?;
-    if points > 0 {
+    let (checked, listed, mounted) = (folder.clone(), folder.clone(), folder.clone());
+    if blocking(move || Ok(is_missing(&checked))).await? {
+        return Ok(());
+    }
+    let slot = SEARCHES.acquire().await.map_err(io::Error::other)?;
+    let points = blocking(move || {
+        let _slot = slot;
+        Ok(below(&fs::read(MOUNTS)?, &as_listed(&listed)).len())
+    });
+    if points.await? > 0 {
         let slot = UNMOUNT_THREADS.acquire().await.map_err(io::Error::other)?;
         let (sender, outcome) = oneshot::channel();
         std::thread::Builder::new().name("unmount".to_owned()).spawn(move || {
@@ -171,12 +191,25 @@ fn unmount_copies(point: &Path) -> io::Result<()> {
             match mount_change(&copy, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC) {
                 Ok(()) => unmount(&copy, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?,
                 // An earlier unmount has propagated to this copy.
-                Err(rustix::io::Errno::INVAL) => {}
+                Err(Errno::INVAL) => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
     Ok(())
+}
+
+fn is_missing(path: &Path) -> bool {
+    look_up(path) == Err(Errno::NOENT)
+}
+
+/// Looks up a path in its parent folder. Fails with `XDEV` for a mount point, without access to the mounted file system.
+fn look_up(path: &Path) -> rustix::io::Result<()> {
+    let (parent, name) = path.parent().zip(path.file_name()).ok_or(Errno::INVAL)?;
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    // The parent of a single name is empty.
+    let parent = rustix::fs::open(parent.join("."), flags, Mode::empty())?;
+    openat2(&parent, name, flags | OFlags::NOFOLLOW, Mode::empty(), ResolveFlags::NO_XDEV).map(drop)
 }
 
 /// The path as the kernel's list has it, without symbolic links in its parent folders.
@@ -245,6 +278,29 @@ mod tests {
         remove(&folder.path().join("x")).unwrap();
         remove(&folder.path().join("x")).unwrap();
         assert!(!folder.path().join("x").exists());
+    }
+
+    /// The number of system calls with which this thread has read files.
+    fn reads() -> Option<usize> {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse().ok())
+    }
+
+    #[test]
+    fn the_list_of_mounts_is_not_read_for_one_mount_point_or_a_missing_folder() {
+        const ROUNDS: usize = 100;
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let all_reads = || Some(reads()? + runtime.block_on(runtime.spawn_blocking(reads)).unwrap()?);
+        let Some(before) = all_reads() else { return eprintln!("skipped: the kernel does not count reads") };
+        let root = tempfile::tempdir().unwrap();
+        let missing = root.path().join("pod/volumes");
+        for _ in 0..ROUNDS {
+            let found = [Path::new("/proc"), root.path(), missing.as_path()].map(|path| is_mounted(path).unwrap());
+            assert_eq!(found, [true, false, false]);
+            remove(&missing).unwrap();
+            runtime.block_on(remove_async(missing.clone())).unwrap();
+        }
+        assert!(all_reads().unwrap() < before + ROUNDS);
     }
 
     #[test]
