@@ -394,12 +394,13 @@ impl Pods {
         if forbidden.is_some() || is_admitted || is_static(pod) {
             return forbidden;
         }
-        let mut others = self.shared.roster.active();
-        others.retain(|other| uid(other) != key);
+        let mut others = self.shared.roster.active_with_requests();
+        others.retain(|(other, _)| uid(other) != key);
+        let others = others.iter().map(|(other, requests)| (&**other, &**requests));
         let node = self.node.as_ref().and_then(|node| node.borrow().clone());
         let allocatable = self.shared.options.allocatable();
         let of_state = self.shared.state.borrow().rejection(pod);
-        of_state.or_else(|| admission::rejection(pod, others.iter().map(Arc::as_ref), &allocatable, node.as_deref()))
+        of_state.or_else(|| admission::rejection(pod, others, &allocatable, node.as_deref()))
     }
 
     fn changed(&self, change: Result<Change, broadcast::error::RecvError>) {

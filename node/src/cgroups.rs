@@ -121,8 +121,9 @@ impl Cgroups {
 
     async fn weigh_burstable(&self, roster: &Roster) -> io::Result<()> {
         let mut present = self.burstable_milli_cpu.lock().await;
-        let pods = roster.active().into_iter().filter(|pod| qos_class(pod) == "Burstable");
-        let cpu_request = pods.map(|pod| resources::request(&pod, "cpu")).fold(0, u64::saturating_add);
+        let pods = roster.active_with_requests().into_iter().filter(|(pod, _)| qos_class(pod) == "Burstable");
+        let cpu_request =
+            pods.filter_map(|(_, requests)| resources::amount(&requests, "cpu")).fold(0, u64::saturating_add);
         if *present != Some(cpu_request) {
             self.set(&self.class("Burstable"), Size { cpu_request, ..Size::default() }, None).await?;
             *present = Some(cpu_request);
@@ -183,4 +184,28 @@ fn top(real: &Real) -> io::Result<Name> {
     fs::create_dir_all(&real.root)?;
     fs::write(real.root.join(NAME_FILE), &name)?;
     Ok(vec![name])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn the_weight_of_burstable_pods_is_computed_without_reading_their_containers() {
+        let (root, roster) = (tempfile::tempdir().unwrap(), Roster::default());
+        let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]}});
+        roster.add(Arc::new(serde_json::from_value(pod).unwrap()), Arc::default());
+        roster.replace_pod(Arc::default());
+        let cgroups = Cgroups {
+            hierarchy: Hierarchy { mount: root.path().to_owned(), is_v2: true },
+            driver: CgroupDriver::Cgroupfs,
+            top: vec![TOP.to_owned()],
+            pod_pids_max: None,
+            memory: Arc::default(),
+            burstable_milli_cpu: Mutex::new(Some(2000)),
+        };
+        cgroups.weigh_burstable(&roster).await.unwrap();
+        assert_eq!(cgroups.burstable_milli_cpu.into_inner(), Some(2000));
+    }
 }

@@ -244,7 +244,7 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::container_setup::ContainerSetup;
     use crate::container_setup::storage::IMAGE;
@@ -257,7 +257,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    fn shared(root: &Path, runtime: &FaultyRuntime) -> Shared {
+    pub(in crate::agent) fn shared(root: &Path, runtime: &FaultyRuntime) -> Shared {
         let (options, real) = options(root);
         let (client, options) = (FakeApi::new([]).client(), Arc::new(options));
         Shared {

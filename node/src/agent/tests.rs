@@ -66,6 +66,24 @@ async fn until(is_true: impl Fn() -> bool) {
     tokio::time::timeout(Duration::from_secs(600), checks).await.expect("the condition becomes true");
 }
 
+#[tokio::test]
+async fn admission_does_not_read_the_containers_of_other_pods() {
+    let root = tempfile::tempdir().unwrap();
+    let shared = Arc::new(orphans::tests::shared(root.path(), &FaultyRuntime::new()));
+    let pods = Pods::new(Arc::clone(&shared), None, Supervisor::new());
+    for resource in ["cpu", "ephemeral-storage", "hugepages-2Mi"] {
+        let requesting = |name: &str, amount: &str| -> Arc<Pod> {
+            let mut pod = pod(name);
+            pod["spec"]["containers"][0]["resources"] = json!({"requests": {resource: amount}});
+            Arc::new(serde_json::from_value(pod).unwrap())
+        };
+        shared.roster.add(requesting("old", "2"), Arc::default());
+        shared.roster.replace_pod(requesting("old", "3"));
+        let message = pods.rejection("new", &requesting("new", "1P")).unwrap().message;
+        assert!(message.contains("used: 2"), "{message}");
+    }
+}
+
 #[test]
 fn the_reported_version_of_the_runtime_has_no_distribution_suffix() {
     let reported = ["1.6.20~ds1", "v2.0.1", "1.7.0-rc.1", "1.7.0+x", "1.7", "1.7-x"].map(reported_version);

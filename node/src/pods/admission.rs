@@ -10,6 +10,7 @@ use super::observed::long_running;
 use super::resources;
 use super::unsupported::Rejection;
 use crate::options::Capacity;
+use api_machinery::amounts::Amounts;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use std::collections::BTreeSet;
@@ -20,25 +21,27 @@ const RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Returns the reason why the pod is rejected, with the kubelet's message; `None` if it can run. `others` are the node's
-/// pods, of which those that have ended do not count. If `node` is not known, its labels and taints are not checked.
+/// pods with their requests; those that have ended do not count. If `node` is not known, its labels and taints are not checked.
 pub fn rejection<'a>(
     pod: &Pod,
-    others: impl Iterator<Item = &'a Pod> + Clone,
+    others: impl Iterator<Item = (&'a Pod, &'a Amounts)> + Clone,
     capacity: &Capacity,
     node: Option<&Node>,
 ) -> Option<Rejection> {
-    let others = others.filter(|other| !has_ended(other));
+    let others = others.filter(|(other, _)| !has_ended(other));
+    let requests = pod.spec.as_ref().map(resources::requests).unwrap_or_default();
+    let used = others.clone().map(|(_, requests)| requests);
     placement::os_mismatch(pod)
-        .or_else(|| insufficient_resource(pod, others.clone(), capacity))
-        .or_else(|| insufficient_extended_resource(pod, others.clone(), node))
+        .or_else(|| insufficient_resource(&requests, used.clone(), capacity))
+        .or_else(|| insufficient_extended_resource(pod, &requests, used, node))
         .or_else(|| placement::affinity_mismatch(pod, node?))
-        .or_else(|| host_port_conflict(pod, others.clone()))
+        .or_else(|| host_port_conflict(pod, others.map(|(other, _)| other)))
         .or_else(|| placement::untolerated_taint(pod, node?))
 }
 
 fn insufficient_resource<'a>(
-    pod: &Pod,
-    others: impl Iterator<Item = &'a Pod> + Clone,
+    requests: &Amounts,
+    others: impl Iterator<Item = &'a Amounts> + Clone,
     capacity: &Capacity,
 ) -> Option<Rejection> {
     let count = others.clone().count() as u64;
@@ -49,7 +52,7 @@ fn insufficient_resource<'a>(
     for ((resource, reason), all) in
         RESOURCES.into_iter().zip(["OutOfcpu", "OutOfmemory", "OutOfephemeral-storage"]).zip(all)
     {
-        let requested = request(pod, resource);
+        let requested = request(requests, resource);
         if requested == 0 {
             continue;
         }
@@ -65,11 +68,11 @@ fn insufficient_resource<'a>(
 /// belongs to the cluster as a whole, and only the scheduler counts it. The same holds for one that a ResourceClaim provides.
 fn insufficient_extended_resource<'a>(
     pod: &Pod,
-    others: impl Iterator<Item = &'a Pod> + Clone,
+    requests: &Amounts,
+    others: impl Iterator<Item = &'a Amounts> + Clone,
     node: Option<&Node>,
 ) -> Option<Rejection> {
     let offered = node.and_then(|node| node.status.as_ref()?.allocatable.as_ref());
-    let requests = resources::requests(pod.spec.as_ref()?);
     let claim = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
     let is_claimed =
         |name: &str| claim.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name));
@@ -78,7 +81,7 @@ fn insufficient_extended_resource<'a>(
         let all =
             offered.and_then(|offered| offered.get(name)?.0.parse().ok()).map(|all: Quantity| i128::from(all.value()));
         let all = all.or(name.starts_with(HUGE_PAGES).then_some(0))?;
-        let requested = i128::from(resources::amount(&requests, name).filter(|amount| *amount > 0)?);
+        let requested = i128::from(resources::amount(requests, name).filter(|amount| *amount > 0)?);
         let used = others.clone().map(|other| request(other, name)).sum();
         (requested + used > all).then(|| out_of(&format!("OutOf{name}"), name, requested, used, all))
     })
@@ -113,8 +116,8 @@ fn has_ended(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-fn request(pod: &Pod, name: &str) -> i128 {
-    resources::request(pod, name).into()
+fn request(requests: &Amounts, name: &str) -> i128 {
+    resources::amount(requests, name).unwrap_or(0).into()
 }
 
 const ANY_ADDRESS: &str = "0.0.0.0";
@@ -141,9 +144,14 @@ mod tests {
         serde_json::from_value(json!({"spec": {"containers": [container]}})).unwrap()
     }
 
+    fn requests_of(pod: &Pod) -> Amounts {
+        resources::requests(pod.spec.as_ref().unwrap())
+    }
+
     fn check(pod: &Pod, others: &[Pod]) -> Option<(String, String)> {
         let capacity = Capacity { milli_cpu: 2000, memory_bytes: 1 << 30, ephemeral_storage_bytes: 1 << 30, pods: 3 };
-        rejection(pod, others.iter(), &capacity, None).map(|one| (one.reason, one.message))
+        let used: Vec<Amounts> = others.iter().map(requests_of).collect();
+        rejection(pod, others.iter().zip(&used), &capacity, None).map(|one| (one.reason, one.message))
     }
 
     #[test]
@@ -153,7 +161,9 @@ mod tests {
         let capacity = Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 9 };
         let check = |node: Option<&Node>, requests: Value| {
             let others = [pod(json!({"example.com/gpu": "1", "hugepages-2Mi": "2Mi"}), json!([]))];
-            rejection(&pod(requests, json!([])), others.iter(), &capacity, node).map(|one| (one.reason, one.message))
+            let used = others.each_ref().map(requests_of);
+            rejection(&pod(requests, json!([])), others.iter().zip(&used), &capacity, node)
+                .map(|one| (one.reason, one.message))
         };
         let message = |resource: &str, rest: &str| {
             let text = format!("Node didn't have enough resource: {resource}, {rest}");
@@ -174,7 +184,8 @@ mod tests {
             let mut pod = pod(json!({"a.io/gpu": "1"}), json!([]));
             let status = json!({"extendedResourceClaimStatus": {"requestMappings": [{"resourceName": claimed}]}});
             pod.status = serde_json::from_value(status).unwrap();
-            assert_eq!(insufficient_extended_resource(&pod, std::iter::empty(), Some(&node)).is_some(), is_rejected);
+            let found = insufficient_extended_resource(&pod, &requests_of(&pod), std::iter::empty(), Some(&node));
+            assert_eq!(found.is_some(), is_rejected);
         }
     }
 
@@ -201,7 +212,7 @@ mod tests {
         let of = |cpu: &str| json!({"requests": {"cpu": cpu}});
         let init = json!([{"name": "s", "restartPolicy": "Always", "resources": of("1")}, {"name": "i", "resources": of("3")}]);
         let spec = json!({"initContainers": init, "containers": [{"name": "c", "resources": of("2")}]});
-        assert_eq!(request(&serde_json::from_value(json!({ "spec": spec })).unwrap(), "cpu"), 4000);
+        assert_eq!(request(&resources::requests(&serde_json::from_value(spec).unwrap()), "cpu"), 4000);
     }
 
     #[test]
@@ -241,7 +252,8 @@ mod tests {
         let large = pod(names.map(|name| (name, json!("1"))).collect(), json!([]));
         let capacity = Capacity { milli_cpu: 5_000_000, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 10_000 };
         let small = pod(json!({"cpu": "1"}), json!([]));
-        let rejected = rejection(&small, std::iter::repeat_n(&large, 5000), &capacity, None).unwrap();
+        let rejected =
+            rejection(&small, std::iter::repeat_n((&large, &requests_of(&large)), 5000), &capacity, None).unwrap();
         assert!(rejected.message.ends_with("cpu, requested: 1000, used: 5000000, capacity: 5000000"));
     }
 

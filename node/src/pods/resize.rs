@@ -117,8 +117,8 @@ pub(crate) fn initial_size(container: &ContainerStatus) -> Option<Size> {
     serde_json::from_str(container.annotations.get(SIZE_ANNOTATION)?).ok()
 }
 
-pub(crate) fn requests(pod: &Pod) -> Requests {
-    RESIZABLE.map(|name| resources::request(pod, name))
+pub(crate) fn requests(all: &Amounts) -> Requests {
+    RESIZABLE.map(|name| resources::amount(all, name).unwrap_or(0))
 }
 
 /// Returns the reason why the node cannot grant the desired requests, with the kubelet's message. Lower requests always fit.

@@ -5,7 +5,9 @@
 use super::observed::uid;
 use super::plan::{PodFailure, is_terminal};
 use super::resize::{self, Obstacle, Pinned, Requests};
+use super::resources;
 use crate::options::Capacity;
+use api_machinery::amounts::Amounts;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -32,9 +34,9 @@ pub(crate) struct Entry {
     /// The copy of a static pod in the API server.
     mirror: Option<Arc<Pod>>,
     desired: Arc<Pod>,
-    /// The requests of `pod` and `desired`. Cached because each retry of a deferred resize adds up the requests of all pods.
-    allocated_requests: Requests,
-    desired_requests: Requests,
+    /// The requests of `pod` and `desired`. Cached because admission, resizes and cgroups add up the requests of all pods.
+    allocated_requests: Arc<Amounts>,
+    desired_requests: Arc<Amounts>,
     /// True if the pod has ended and its resources are free, even if the API server does not know that yet.
     has_ended: bool,
     wake: Arc<Notify>,
@@ -59,9 +61,10 @@ impl Roster {
             true => (Arc::clone(&desired), None),
             false => (Arc::new(reported), Some((resize::DEFERRED, String::new()))),
         };
+        let desired_requests = requests_of(&desired);
         let entry = Entry {
-            allocated_requests: resize::requests(&pod),
-            desired_requests: resize::requests(&desired),
+            allocated_requests: if pending.is_none() { Arc::clone(&desired_requests) } else { requests_of(&pod) },
+            desired_requests,
             pod,
             pending,
             termination: None,
@@ -78,7 +81,7 @@ impl Roster {
         let mut entries = self.0.lock();
         let Some(entry) = entries.get_mut(uid(desired)) else { return };
         if !resize::has_same_resources(desired, &entry.desired) {
-            entry.desired_requests = resize::requests(desired);
+            entry.desired_requests = requests_of(desired);
         }
         entry.desired = Arc::clone(desired);
         if resize::has_same_resources(desired, &entry.pod) {
@@ -94,7 +97,7 @@ impl Roster {
         let mut entries = self.0.lock();
         let deferred = entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))));
         let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
-        deferred.sort_by_key(|pod| std::cmp::Reverse(super::resources::priority(pod)));
+        deferred.sort_by_key(|pod| std::cmp::Reverse(resources::priority(pod)));
         deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable, &self.1));
     }
 
@@ -109,6 +112,13 @@ impl Roster {
     /// The pods that use resources of the node.
     pub(crate) fn active(&self) -> Vec<Arc<Pod>> {
         self.0.lock().values().filter(|entry| entry.is_active()).map(|entry| Arc::clone(&entry.pod)).collect()
+    }
+
+    /// As [`Self::active`], with the allocated requests of each pod.
+    pub(crate) fn active_with_requests(&self) -> Vec<(Arc<Pod>, Arc<Amounts>)> {
+        let entries = self.0.lock();
+        let active = entries.values().filter(|entry| entry.is_active());
+        active.map(|entry| (Arc::clone(&entry.pod), Arc::clone(&entry.allocated_requests))).collect()
     }
 
     /// Makes the pod's worker end the pod, and waits until it has released its resources. Callers limit the time.
@@ -164,6 +174,14 @@ impl Roster {
         self.0.lock().values().filter(|entry| !entry.is_active()).for_each(|entry| entry.wake.notify_one());
     }
 
+    /// Replaces a pod without updating its cached requests, so that a test can detect code that reads the containers.
+    #[cfg(test)]
+    pub(crate) fn replace_pod(&self, pod: Arc<Pod>) {
+        let mut entries = self.0.lock();
+        let entry = entries.get_mut(uid(&pod)).unwrap();
+        entry.pod = pod;
+    }
+
     pub(crate) fn set_ended(&self, uid: &str) {
         if let Some(entry) = self.0.lock().get_mut(uid) {
             entry.has_ended = true;
@@ -171,15 +189,19 @@ impl Roster {
     }
 }
 
+fn requests_of(pod: &Pod) -> Arc<Amounts> {
+    Arc::new(pod.spec.as_ref().map(resources::requests).unwrap_or_default())
+}
+
 fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capacity, pinned: &[Pinned]) {
     let Some((key, mut entry)) = entries.remove_entry(key) else { return };
-    let others: Vec<Requests> =
-        entries.values().filter(|other| other.is_active()).map(|other| other.allocated_requests).collect();
+    let others = entries.values().filter(|other| other.is_active());
+    let others: Vec<Requests> = others.map(|other| resize::requests(&other.allocated_requests)).collect();
+    let (desired, allocated) = (resize::requests(&entry.desired_requests), resize::requests(&entry.allocated_requests));
     let pending = pinned.iter().find_map(|pinned| pinned.obstacle(&entry.desired, &entry.pod));
-    let pending =
-        pending.or_else(|| resize::obstacle(entry.desired_requests, entry.allocated_requests, &others, allocatable));
+    let pending = pending.or_else(|| resize::obstacle(desired, allocated, &others, allocatable));
     if pending.is_none() {
-        (entry.pod, entry.allocated_requests) = (Arc::clone(&entry.desired), entry.desired_requests);
+        (entry.pod, entry.allocated_requests) = (Arc::clone(&entry.desired), Arc::clone(&entry.desired_requests));
     }
     if pending != entry.pending {
         entry.pending = pending;
@@ -191,7 +213,6 @@ fn allocate(entries: &mut BTreeMap<String, Entry>, key: &str, allocatable: &Capa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pods::resources::request;
 
     const NODE: Capacity = Capacity { milli_cpu: 4000, memory_bytes: 0, ephemeral_storage_bytes: 0, pods: 9 };
 
@@ -209,7 +230,7 @@ mod tests {
         let state = || {
             roster.retry_resizes(&NODE);
             let entry = roster.get("a").unwrap();
-            (request(&entry.pod, "cpu"), entry.pending.map(|pending| pending.0))
+            (resources::Size::of_pod(&entry.pod).cpu_request, entry.pending.map(|pending| pending.0))
         };
         roster.add(pod("a", "3"), Arc::default());
         roster.add(pod("b", "2"), Arc::default());
@@ -229,8 +250,7 @@ mod tests {
         let roster = Roster::default();
         roster.add(pod("a", "3"), Arc::default());
         roster.add(pod("b", "2"), Arc::default());
-        // Bypasses `update`, so only a retry that reads the containers again sees this request.
-        roster.0.lock().get_mut("b").unwrap().pod = pod("b", "4");
+        roster.replace_pod(pod("b", "4"));
         roster.retry_resizes(&NODE);
         let (_, message) = roster.get("a").unwrap().pending.unwrap();
         assert!(message.ends_with("requested: 3000, used: 2000, capacity: 4000"), "{message}");
