@@ -8,14 +8,14 @@ use regex::{Captures, Regex};
 const REDACTED: &str = "[redacted]";
 
 /// The groups of each pattern are kept, and the rest of the match is removed.
-const PATTERNS: [&str; 11] = [
+const PATTERNS: [&str; 12] = [
     // A private key, also with headers or with a prefix in each line. If its END line is missing, the match ends with the base64.
     concat!(
         r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----)",
         r"(?:(?:-{0,4}[^-])*-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|(?:[A-Za-z0-9+/=\s]|\\+[nr])*)"
     ),
     // A string of several lines in TOML.
-    r#"(?is)((?:token|password|passwd|secret|api[_-]?key) ?= ?)(?:""".*?"""|'{3}.*?'{3})"#,
+    r#"(?is)((?:token|password|passwd|secret|api[_-]?key) ?= ?)(?:""".*?(?:"""|\[cut\])|'{3}.*?(?:'{3}|\[cut\]))"#,
     // A JSON Web Token, such as that of a service account.
     r"()eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_.-]+",
     // A bootstrap token. Its id is public.
@@ -29,11 +29,13 @@ const PATTERNS: [&str; 11] = [
     // A flag, parameter or JSON field that is named like a credential.
     r#"(?i)((?:token|password|passwd|secret|api[_-]?key)(?: ?= ?\\?"?|\\?": ?\\?"))[^\s"\\&]+"#,
     // An unquoted key of YAML at the start of a line, a string or an entry. Its value can have spaces.
-    r#"(?im)((?:^|\\n|[{,"])[ \t-]*[a-z0-9_.-]*(?:token|password|passwd|secret|api[_-]?key): +(?:\\?")?)[^\r\n"\\]+"#,
+    r#"(?im)((?:^|\\[nt]|[{,"])[ \t-]*[a-z0-9_.-]*(?:token|password|passwd|secret|api[_-]?key): +(?:\\?")?)[^\r\n"\\]+"#,
     // Such a key within a line. `token:` and `secret:` alone are left out, because the cause of an error often follows them.
     r#"(?i)((?:[a-z_-]token|password|passwd|[a-z_-]secret|api[_-]?key): +(?:\\?")?)[^\s"\\]+"#,
     // These two keys, if only one word follows in the line.
     r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|[^\s"\\]+)($|\\n)"#,
+    // The last word of a log line that `daemon::logs` has cut. The patterns above may not recognize a part of a credential.
+    r#"()(?:[^\s"\\\]]|\\.)+(\[cut\])"#,
 ];
 /// At least 32 bytes in base64: an encryption key, a key in a kubeconfig, or one line of a PEM file.
 const BASE64: &str = r"[A-Za-z0-9+/]{43,}={0,2}";
@@ -129,6 +131,34 @@ mod tests {
                 "-----BEGIN RSA PRIVATE KEY-----[redacted]\nnext",
             ),
             ("failed to get the token: no route\n  retrying", "failed to get the token: no route\n  retrying"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn values_in_an_escaped_log_line_are_removed() {
+        let redactor = Redactor::new().unwrap();
+        for (text, expected) in [
+            (
+                r#"pod="a" secret: |\n  {"a": "one"}\n  two\nnext"#,
+                r#"pod="a" secret: [redacted]\n  [redacted]\n  [redacted]\nnext"#,
+            ),
+            (r"got password: |\r\n  one\r\n\r\n  two", r"got password: [redacted]\n  [redacted]\n\n  [redacted]"),
+            (r"got\n\tpassword: two words", r"got\n\tpassword: [redacted]"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
+        }
+    }
+
+    #[test]
+    fn credentials_at_the_end_of_a_cut_log_line_are_removed() {
+        let redactor = Redactor::new().unwrap();
+        for (text, expected) in [
+            ("got https://joe:abc[cut]", "got [redacted][cut]"),
+            (r#"{"a":"got \nabcdef.0123456789abcde[cut]"}"#, r#"{"a":"got [redacted][cut]"}"#),
+            (r"password = '''\none two[cut]", "password = [redacted]"),
+            (r"-----BEGIN PRIVATE KEY-----\nMHcC\nAQ[cut]", "-----BEGIN PRIVATE KEY-----[redacted][cut]"),
         ] {
             assert_eq!(redactor.apply(text), expected);
         }

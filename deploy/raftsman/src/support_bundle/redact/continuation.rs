@@ -7,7 +7,7 @@ use regex::Regex;
 const KEY: &str = r"(?:token|password|passwd|secret|api[_-]?key):";
 /// Time, host and process before each line of the journal.
 const JOURNAL_PREFIX: &str = r"^\S[^\[]*\[[0-9]+\]:(?: |$)";
-/// A line break within a quoted string.
+/// A line break within a quoted string or a log line.
 const ESCAPED_NEWLINE: &str = r"\n";
 
 pub(super) struct Continuations {
@@ -33,7 +33,7 @@ impl Continuations {
     pub(super) fn remove(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
         for line in self.remove_lines(text, "\n").split('\n') {
-            out.push_str(&self.remove_lines(line, ESCAPED_NEWLINE));
+            out.push_str(&self.remove_lines(&line.replace(r"\r\n", ESCAPED_NEWLINE), ESCAPED_NEWLINE));
             out.push('\n');
         }
         out.pop();
@@ -43,6 +43,8 @@ impl Continuations {
     fn remove_lines(&self, text: &str, newline: &str) -> String {
         let mut out = String::with_capacity(text.len());
         let mut open: Option<Open> = None;
+        // A log line in text format has escaped line breaks outside of strings. There, a quote does not end the value.
+        let mut is_in_string = false;
         for (at, line) in text.split(newline).enumerate() {
             if at > 0 {
                 out.push_str(newline);
@@ -50,10 +52,11 @@ impl Continuations {
             let body = &line[self.journal_prefix.find(line).map_or(0, |prefix| prefix.end())..];
             let content = body.trim_start();
             let indent = body.len() - content.len();
+            let start = out.len();
             match open {
                 _ if trim_end(content).is_empty() => out.push_str(line),
                 Some(value) if indent > value.key_indent && (value.is_text || !is_entry(content)) => {
-                    let rest = if newline == ESCAPED_NEWLINE { after_string(content) } else { "" };
+                    let rest = if newline == ESCAPED_NEWLINE && is_in_string { after_string(content) } else { "" };
                     out.extend([&line[..line.len() - content.len()], REDACTED, rest]);
                     open = if rest.is_empty() { Some(Open { is_text: true, ..value }) } else { self.open(rest) };
                 }
@@ -62,6 +65,7 @@ impl Continuations {
                     open = self.open(body);
                 }
             }
+            is_in_string ^= quotes(&out[start..]).count() % 2 == 1;
         }
         out
     }
@@ -87,5 +91,10 @@ fn is_entry(line: &str) -> bool {
 
 /// The text from the first quote that is not escaped; empty if there is none.
 fn after_string(text: &str) -> &str {
-    text.match_indices('"').find(|(at, _)| !text[..*at].ends_with('\\')).map_or("", |(at, _)| &text[at..])
+    quotes(text).next().map_or("", |at| &text[at..])
+}
+
+/// Positions of the quotes that are not escaped.
+fn quotes(text: &str) -> impl Iterator<Item = usize> {
+    text.match_indices('"').map(|(at, _)| at).filter(move |at| !text[..*at].ends_with('\\'))
 }
