@@ -1,6 +1,7 @@
 //! Writes files atomically and durably, and protects secret ones from other users.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
+use serde::de::DeserializeOwned;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -124,6 +125,15 @@ pub(crate) fn read_private(path: &Path) -> Result<String> {
 /// Reads a text file.
 pub(crate) fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Parses TOML. An error has the number of the line but not its text, which can contain a token.
+pub(crate) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T> {
+    toml::from_str(text).map_err(|mut error| {
+        error.set_input(None);
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        anyhow!("line {}: {}", before.split('\n').count(), error.to_string().trim_end().replace('\n', " "))
+    })
 }
 
 fn check_not_shared(path: &Path, mode: u32) -> Result<()> {

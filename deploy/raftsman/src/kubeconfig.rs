@@ -1,11 +1,11 @@
 //! `raftsman kubeconfig`, and the file that a server writes at start.
 
 use crate::pki::Pki;
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -35,8 +35,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// Reads the current context of a kubeconfig. Proxies of the environment are for images, and are not used.
 pub(crate) async fn read(path: &std::path::Path) -> Result<kube::Config> {
-    let mut config =
-        kube::Config::from_custom_kubeconfig(Kubeconfig::read_from(path)?, &KubeConfigOptions::default()).await?;
+    let file = Kubeconfig::read_from(path).map_err(|error| match error {
+        // The lines around the error can contain a token or a key.
+        KubeconfigError::Parse(error) => anyhow!("cannot parse {}: {}", path.display(), error.without_snippet()),
+        error => anyhow::Error::from(error),
+    })?;
+    let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     config.proxy_url = None;
     Ok(config)
 }
@@ -70,6 +74,14 @@ pub(crate) fn render(pki: &Pki, server: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::{Pki, render};
+
+    #[tokio::test]
+    async fn an_error_in_a_kubeconfig_does_not_quote_the_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "users:\n- name: a\n  user:\n    token: '0123456789'\n   username: b\n").unwrap();
+        let message = format!("{:#}", super::read(file.path()).await.unwrap_err());
+        assert!(message.contains("line") && !message.contains("0123456789"), "{message}");
+    }
 
     #[test]
     fn a_kubeconfig_is_yaml_with_one_field_per_line() {

@@ -147,7 +147,7 @@ fn with_node_ip(mut settings: Settings) -> Settings {
 }
 
 fn read_file(path: &Path) -> Result<(Target, Settings)> {
-    let mut table: Table = files::read(path)?.parse()?;
+    let mut table: Table = files::parse_toml(&files::read(path)?)?;
     let target: Table =
         Target::NAMES.into_iter().filter_map(|name| Some((name.to_owned(), table.remove(name)?))).collect();
     Ok((target.try_into()?, table.try_into()?))
@@ -178,6 +178,16 @@ mod tests {
             (include_str!("../../../packaging/agent.toml"), "give either --server and --token, or --kubeconfig"),
         ] {
             assert_eq!(read(text).unwrap_err(), error);
+        }
+    }
+
+    #[test]
+    fn an_error_in_a_configuration_file_does_not_quote_the_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "node-name = 'a'\ntoken = abcdef.0123456789abcdef\n").unwrap();
+        for error in [read_file(file.path()).err(), Settings::read(file.path()).err()] {
+            let message = format!("{:#}", error.unwrap());
+            assert!(message.contains("line 2") && !message.contains("0123456789"), "{message}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Settings of `raftsman server`: flags, and the same names in a TOML file; a flag wins over the file.
 
 use super::{Component, DATA_DIR, PEER_PORT, PodNetwork};
+use crate::files;
 use anyhow::{Context, Result};
 use api::registry::alloc::Networks;
 use clap::Args;
@@ -249,7 +250,7 @@ impl Settings {
     /// # Errors
     /// It cannot be read, is no TOML, or has a key that is not known; the error names file and key.
     pub(crate) fn read(path: &std::path::Path) -> Result<Self> {
-        toml::from_str(&crate::files::read(path)?).with_context(|| format!("configuration file {}", path.display()))
+        files::parse_toml(&files::read(path)?).with_context(|| format!("configuration file {}", path.display()))
     }
 
     /// Fills in settings that are missing here from `other`.
