@@ -92,14 +92,13 @@ impl EncryptionConfig {
     /// Reads the content of the file, YAML or JSON.
     ///
     /// # Errors
-    /// See [`ConfigError`]. Messages never contain secrets.
+    /// See [`ConfigError`]. Messages do not quote the values of keys.
     pub fn parse(content: &[u8]) -> Result<Self, ConfigError> {
         let decoded = codec::decode(Format::Yaml, content).map_err(|error| ConfigError::Decode(error.to_string()))?;
         if let Some(duplicate) = decoded.duplicates.first() {
             return Err(ConfigError::Decode(format!("strict decoding error: {duplicate}")));
         }
-        let document: Document =
-            serde_json::from_value(decoded.value).map_err(|error| ConfigError::Decode(error.to_string()))?;
+        let document: Document = serde_json::from_value(decoded.value).map_err(|error| shape_error(&error))?;
         if !KINDS.contains(&(&document.api_version, &document.kind)) {
             let kind = format!("no kind {:?} is registered for version {:?}", document.kind, document.api_version);
             return Err(ConfigError::Decode(kind));
@@ -273,4 +272,25 @@ fn keys(
         }
     }
     read
+}
+
+/// The error for a document of the wrong shape. serde quotes an unexpected string, which can be a misplaced key.
+fn shape_error(error: &serde_json::Error) -> ConfigError {
+    let message = error.to_string();
+    match message.strip_prefix("invalid type: string ").and_then(|rest| rest.rsplit_once(", expected ")) {
+        Some((_, expected)) => ConfigError::Decode(format!("invalid type: string, expected {expected}")),
+        None => ConfigError::Decode(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_does_not_quote_a_misplaced_key() {
+        let content = b"resources: [{providers: [{aesgcm: {keys: [c2VjcmV0]}}]}]";
+        let error = EncryptionConfig::parse(content).err().unwrap().to_string();
+        assert!(error.contains("invalid type: string") && !error.contains("c2VjcmV0"), "{error}");
+    }
 }
