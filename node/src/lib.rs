@@ -9,6 +9,7 @@ mod cgroups;
 pub mod container_setup;
 mod credential_providers;
 mod csi;
+pub mod disk_reserve;
 pub mod events;
 mod eviction;
 mod files;

@@ -4,9 +4,10 @@ mod state_folder;
 mod stop;
 
 use crate::agent::{self, StartError};
+use crate::disk_reserve;
 use crate::options::{Capacity, Options};
 use crate::pod_network::{self, Peers};
-use crate::tasks::{keep_running, spawn};
+use crate::tasks::{blocking_in_place, keep_running, spawn};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -22,6 +23,7 @@ pub use stop::stop_containers;
 
 const CONTAINERD: TaskKind = TaskKind { name: "containerd", on_error: OnError::Log };
 const WATCH: TaskKind = TaskKind { name: "runtime watch", on_error: OnError::Log };
+const RESERVE: TaskKind = TaskKind { name: "disk reserve", on_error: OnError::Log };
 const START: TaskKind = TaskKind { name: "node start", on_error: OnError::Log };
 /// Time before a node agent that failed to start is started again.
 const START_RETRY: Duration = Duration::from_secs(30);
@@ -104,6 +106,11 @@ async fn try_to_start(
     engine: Engine,
     supervisor: &Supervisor,
 ) -> Result<(), StartError> {
+    let root = options.real.as_ref().map(|real| real.root.clone());
+    if let Some(root) = &root {
+        // The disk can have become full since the process started.
+        blocking_in_place(|| disk_reserve::release_if_full(root));
+    }
     let runtime = match engine {
         Engine::Socket(socket) => node_cri::Client::connect(&socket),
         Engine::Own { directory, tools, network, mirrors, images } => {
@@ -125,6 +132,9 @@ async fn try_to_start(
     let watched = runtime.clone();
     spawn(supervisor, WATCH, move || watched.clone().watch());
     agent::start(client, options, Arc::new(runtime), Duration::ZERO, supervisor).await?;
+    if let Some(root) = root {
+        spawn(supervisor, RESERVE, move || disk_reserve::keep(root.clone()));
+    }
     Ok(())
 }
 

@@ -57,6 +57,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     files::claim_data_dir(data_dir)?;
     files::create_private_folder(&data_dir.join(FOLDER))?;
     let _lock = files::lock(&data_dir.join(FOLDER), || format!("an agent is running on {}", data_dir.display()))?;
+    nodes::release_disk_reserve(&config);
     files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
     runtimes::one()?.block_on(async {
         let supervisor = Supervisor::new();

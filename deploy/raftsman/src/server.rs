@@ -140,6 +140,7 @@ struct ControlPlane {
 /// Creates keys, starts store and API server, and writes the administrator's kubeconfig.
 async fn start_control_plane(config: &Config, stages: &Stages) -> Result<ControlPlane> {
     files::claim_data_dir(&config.data_dir)?;
+    nodes::release_disk_reserve(config);
     let pki = Pki::create(&config.data_dir.join("pki"))?;
     let certificates = Certificates::open(config, &pki)?;
     files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;

@@ -31,6 +31,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     let data_dir = &config.data_dir;
     ensure!(!data_dir.join("store").exists(), "--etcd-servers: {} has a store of its own", data_dir.display());
     files::claim_data_dir(data_dir)?;
+    super::nodes::release_disk_reserve(config);
     files::create_private_folder(&data_dir.join(FOLDER))?;
     let _lock = files::lock(&data_dir.join(FOLDER), || format!("a server is running on {}", data_dir.display()))?;
     let pki = Pki::create(&data_dir.join("pki"))?;

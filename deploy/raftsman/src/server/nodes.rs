@@ -35,6 +35,15 @@ pub(super) async fn check(mut config: Config) -> Config {
     config
 }
 
+/// Frees space for the writes of a start if pods have filled the disk. The data directory must be claimed.
+pub(crate) fn release_disk_reserve(config: &Config) {
+    node::disk_reserve::release_if_full(&root(config));
+}
+
+fn root(config: &Config) -> PathBuf {
+    config.data_dir.join("node")
+}
+
 /// Starts the simulated nodes, and this machine's node if it is wanted and the machine can run containers.
 pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, stages: &Stages) -> Result<()> {
     let Stages { clients: supervisor, heartbeats, .. } = stages;
@@ -167,7 +176,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwo
         capacity: Capacity::read(&config.data_dir)?,
         server: Some(server),
         real: Some(Real {
-            root: config.data_dir.join("node"),
+            root: root(config),
             kubelet: kubelet.into(),
             memory: node::MachineMemory::read().into(),
             credential_providers: providers.into(),
