@@ -314,8 +314,15 @@ impl Worker {
             }
             if *action == Action::Finish {
                 // Report the final status once, while the containers still exist: a finalizer may keep the pod for long.
-                self.report(pod, &observed, &plan, now).await?;
-                return self.finish(pod, &observed).await;
+                let finished = match self.report(pod, &observed, &plan, now).await {
+                    Ok(()) => self.finish(pod, &observed).await,
+                    Err(error) => Err(error),
+                };
+                if finished.is_err() {
+                    // The store or the runtime may need the disk space of this pod.
+                    self.free_if_ended(pod, &observed).await?;
+                }
+                return finished;
             }
             // The volumes and the actions before this one can have taken long.
             if creates(action) && self.is_ending(pod) {
@@ -332,10 +339,7 @@ impl Worker {
         }
         let reported = self.report(pod, &observed, &plan, now).await;
         // An eviction frees memory and disk space also while the API server does not respond.
-        if (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped() {
-            self.remove_volumes(pod, &observed).await?;
-            self.shared.roster.set_ended(uid(pod));
-        }
+        self.free_if_ended(pod, &observed).await?;
         reported?;
         let is_waiting = !self.context.waiting.is_empty() || self.context.resize_in_progress.is_some();
         // `report` ignores a conflict, so the addresses can be missing although it has succeeded.
@@ -344,6 +348,15 @@ impl Worker {
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
         Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).min()))
+    }
+
+    /// Releases the volumes and resources of a stopped pod that has a final phase or is evicted.
+    async fn free_if_ended(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        if (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped() {
+            self.remove_volumes(pod, observed).await?;
+            self.shared.roster.set_ended(uid(pod));
+        }
+        Ok(())
     }
 
     /// True if the pod is deleted or evicted, even if that happened during the current sync.

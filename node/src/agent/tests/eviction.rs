@@ -204,3 +204,28 @@ async fn an_eviction_frees_empty_dirs_although_containers_cannot_be_removed() {
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
     until(|| runtime.was_called("remove_container") && !empty_dir.exists()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_removed() {
+    for is_forced in [false, true] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
+        pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
+        delete(&mut pod);
+        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+        std::fs::create_dir_all(&empty_dir).unwrap();
+        run_containers(&runtime, "p", &["c"], "web").await;
+        runtime.inject("remove_pod_sandbox", Fault::KeepsFailing);
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+        let (mut options, mut real) = options(folder.path());
+        let thresholds = if is_forced { "{}" } else { "{nodefs.available: 1Ei}" };
+        real.kubelet = kubelet_config(&format!("cgroupsPerQOS: false\nevictionHard: {thresholds}")).unwrap().into();
+        options.real = Some(real);
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| runtime.was_called("remove_pod_sandbox")).await;
+        if is_forced {
+            api.remove("pods", pod);
+        }
+        until(|| !empty_dir.exists()).await;
+    }
+}

@@ -222,9 +222,14 @@ async fn remove_from_runtime(shared: &Shared, uid: &str) -> Result<(), Failure> 
     futures::future::try_join_all(stops).await?;
     for sandbox in &observed.sandboxes {
         runtime.stop_pod_sandbox(&sandbox.id).await?;
-        runtime.remove_pod_sandbox(&sandbox.id).await?;
     }
-    Ok(shared.release(uid).await?)
+    let mut removed: Result<(), Error> = Ok(());
+    for sandbox in &observed.sandboxes {
+        removed = removed.and(runtime.remove_pod_sandbox(&sandbox.id).await);
+    }
+    // Also after a failure: the runtime may need the space of the volumes.
+    shared.release(uid).await?;
+    Ok(removed?)
 }
 
 /// Waits until containers have to be stopped in another way: the pod is deleted while others still run, its grace period is
