@@ -106,7 +106,7 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
     let mut open: VecDeque<(AbortHandle, Arc<Caller>)> = VecDeque::new();
     let mut known: HashSet<IpAddr> = HashSet::new();
     loop {
-        let (stream, peer) = match listener.accept().await {
+        let (stream, peer) = match daemon::descriptors::accept(&listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");

@@ -56,7 +56,7 @@ impl<S: Service> Acceptor<S> {
                     self.connections.enforce();
                     continue;
                 }
-                accepted = self.listener.accept() => accepted,
+                accepted = daemon::descriptors::accept(&self.listener) => accepted,
             };
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,

@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod backlog;
 pub mod certificates;
+pub mod descriptors;
 pub mod frames;
 pub mod gather;
 pub mod hop_by_hop;

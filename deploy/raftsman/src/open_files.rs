@@ -3,8 +3,23 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// A lower limit causes a warning: connections can be rejected before the API server or a proxy has reached its own limit.
+const RECOMMENDED_MIN: usize = 65_535;
+
 /// Raises the limit of this process as far as the system permits, as Go programs such as kube-apiserver do at their start.
 pub(crate) fn raise_limit() {
+    raise_soft_limit();
+    let limit = daemon::descriptors::limit();
+    if limit < RECOMMENDED_MIN {
+        tracing::warn!(
+            limit,
+            recommended = RECOMMENDED_MIN,
+            "the limit of open files is low, so connections may be rejected: raise `ulimit -Hn` or LimitNOFILE"
+        );
+    }
+}
+
+fn raise_soft_limit() {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return;

@@ -85,6 +85,7 @@ impl Forwarder {
 
 /// Each query has its own socket, whose random port protects against forged responses.
 async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+    daemon::descriptors::check_available()?;
     if transport == Transport::Tcp {
         let mut stream = TcpStream::connect(server).await?;
         write_message(&mut stream, query).await?;

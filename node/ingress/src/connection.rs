@@ -30,8 +30,7 @@ const REUSABLE_MAX: usize = 4096;
 /// The part of one namespace. It is large because connections with a request in progress count, too.
 const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
 
-pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, ConnectError>;
-type ConnectError = <HttpConnector as tower::Service<http::Uri>>::Error;
+pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, io::Error>;
 
 /// Marks a connection as used by a request or WebSocket until it is dropped.
 #[derive(Default)]
@@ -56,9 +55,10 @@ pub(crate) fn connector(http: HttpConnector) -> Connector {
         let (reusable, namespace) = (reusable.clone(), namespace_of(&origin));
         let connecting = http.clone().oneshot(origin);
         async move {
-            let socket = connecting.await?.into_inner();
+            daemon::descriptors::check_available()?;
+            let socket = connecting.await.map_err(io::Error::other)?.into_inner();
             let reuse = namespace.and_then(|namespace| reusable.take(namespace));
-            Ok::<_, ConnectError>(TokioIo::new(Stream::new(socket, reuse)))
+            Ok::<_, io::Error>(TokioIo::new(Stream::new(socket, reuse)))
         }
     }))
 }

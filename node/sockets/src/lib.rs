@@ -65,7 +65,7 @@ pub async fn bind_when_free<T>(address: SocketAddr, bind: impl Fn(SocketAddr) ->
 /// Returns the next connection that is within the quota, and closes those that are not. Serve it in [`Slot::hold`].
 pub async fn accept(listener: &TcpListener, quota: &Quota) -> (TcpStream, Slot) {
     loop {
-        match listener.accept().await {
+        match daemon::descriptors::accept(listener).await {
             Ok((stream, client)) => {
                 if let Some(slot) = quota.take_or_evict(client.ip().to_canonical())
                     && configure(&stream).is_ok()

@@ -37,6 +37,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent TLS handshakes on one listener. Above this an old one is ended, not the new one: anyone can connect and
 /// stall, and the other members must still get through.
 const HANDSHAKES_MAX: usize = 1_024;
+/// Divisor of the limit of open files: handshakes get at most an eighth, so that descriptors are left for new ones.
+const HANDSHAKES_PART: usize = 8;
 /// Connections to one port for metrics without TLS. Above this an old one is closed, so that stalled ones cannot keep out probes
 /// and need no timeout. Each can buffer about 450 KB of headers.
 const PLAIN_CONNECTIONS_MAX: usize = 128;
@@ -189,10 +191,10 @@ impl Listener {
     }
 
     async fn accept(self, owner: &Supervisor, destination: Option<Supervisor>, service: impl Service) {
-        let mut handshakes = Slots::new(HANDSHAKES_MAX);
+        let mut handshakes = Slots::new(HANDSHAKES_MAX.min(daemon::descriptors::limit() / HANDSHAKES_PART));
         let mut plain_connections = Slots::new(PLAIN_CONNECTIONS_MAX);
         loop {
-            let (stream, client) = match self.listener.accept().await {
+            let (stream, client) = match daemon::descriptors::accept(&self.listener).await {
                 Ok((stream, address)) => (stream, address.ip()),
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection; retrying");

@@ -169,7 +169,7 @@ impl Admission {
                 return;
             };
             drop(invitations);
-            let accepted = tokio::time::timeout_at(expires, listener.accept()).await;
+            let accepted = tokio::time::timeout_at(expires, daemon::descriptors::accept(&listener)).await;
             let (connection, client) = match accepted {
                 Ok(Ok((connection, client))) => (connection, client.ip()),
                 Ok(Err(error)) => {

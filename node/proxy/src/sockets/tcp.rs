@@ -41,6 +41,7 @@ async fn handle(listener: &Listener, mut stream: TcpStream, client: IpAddr) -> i
         // Resets the connection.
         return Ok(rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?);
     };
+    daemon::descriptors::check_available()?;
     let mut backend = timeout(STEP_MAX, TcpStream::connect(backend)).await??;
     backend.set_nodelay(true)?;
     tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop)

@@ -53,6 +53,7 @@ pub(super) async fn serve(listener: Arc<Listener>) {
 fn start_flow(listener: &Listener, frontend: &Arc<UdpSocket>, client: SocketAddr) -> Option<Flow> {
     let slot = listener.quota.take_or_evict(client.ip())?;
     let backend = listener.balancer.lock().select(client.ip(), Instant::now())?;
+    daemon::descriptors::check_available().ok()?;
     let socket = Arc::new(open(any_address_for(backend)).ok()?);
     rustix::net::connect(&*socket, &backend).ok()?;
     let (replies, from, to) = (listener.supervisor.child(), Arc::clone(&socket), Arc::clone(frontend));
