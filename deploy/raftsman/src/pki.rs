@@ -122,6 +122,13 @@ impl Pki {
         files::create_private_folder(dir)?;
         let lock = pki.lock()?;
         if !dir.join("ca.crt").is_file() {
+            // An interrupted first start has not signed anything.
+            if pki.certificate_file("admin").is_file() {
+                bail!(
+                    "{} is missing: copy it from another server, a kubeconfig or a backup",
+                    pki.certificate_file("ca").display()
+                );
+            }
             pki.write_shared(&issue::authority("raftsman-ca", AUTHORITY_LIFETIME)?, &issue::signing_key()?)?;
         }
         drop(lock);
@@ -490,6 +497,18 @@ mod tests {
         let again = Pki::create(folder.path()).unwrap();
         again.ensure_server("a", &["192.0.2.1".to_owned()]).unwrap();
         assert_eq!(before, (again.ca_certificate().unwrap(), again.pair("a.apiserver").unwrap().certificate));
+    }
+
+    #[test]
+    fn a_missing_ca_certificate_does_not_replace_the_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(folder.path()).unwrap();
+        let keys = || ["ca", "store-ca", "service-account"].map(|name| files::read(&pki.key_file(name)).unwrap());
+        let before = keys();
+        std::fs::remove_file(pki.certificate_file("ca")).unwrap();
+        let error = Pki::create(folder.path()).unwrap_err().to_string();
+        assert!(error.contains("ca.crt is missing"), "{error}");
+        assert_eq!(keys(), before);
     }
 
     #[test]
