@@ -116,7 +116,7 @@ impl Pki {
     /// Opens the folder, or makes it with its authorities and the keys that all servers share.
     ///
     /// # Errors
-    /// As [`Self::open`]; or a file cannot be written.
+    /// As [`Self::open`]; or a key is truncated, a used folder has lost `ca.crt`, or a file cannot be written.
     pub(crate) fn create(dir: &Path) -> Result<Self> {
         let pki = Self { dir: dir.to_path_buf() };
         files::create_private_folder(dir)?;
@@ -136,7 +136,24 @@ impl Pki {
         let _lock = pki.lock()?;
         pki.ensure("ca", "admin", &Leaf::client("kubernetes-admin", Some("system:masters")))?;
         pki.ensure("ca", "kubelet-client", &Leaf::client("kube-apiserver-kubelet-client", Some(KUBELET_CLIENTS)))?;
+        pki.check_keys_are_complete()?;
         Ok(pki)
+    }
+
+    /// Rejects truncated keys. Some are only copied to the kubeconfig and to backups, or not used until the next renewal.
+    fn check_keys_are_complete(&self) -> Result<()> {
+        for path in self.files()? {
+            if path.extension().is_some_and(|extension| extension == "key")
+                && !files::read(&path)?.contains("-----END ")
+            {
+                bail!(
+                    "{} is empty or truncated: copy it from a backup, or run `raftsman certificate renew` if it belongs to a \
+                     server or client certificate",
+                    path.display()
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Makes a new folder with the authorities and the service-account key of an existing cluster.
@@ -509,6 +526,19 @@ mod tests {
         let error = Pki::create(folder.path()).unwrap_err().to_string();
         assert!(error.contains("ca.crt is missing"), "{error}");
         assert_eq!(keys(), before);
+    }
+
+    #[test]
+    fn a_truncated_key_prevents_the_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(folder.path()).unwrap();
+        for (name, bytes) in [("admin", 0), ("ca", 100)] {
+            let key = pki.pair(name).unwrap().key;
+            std::fs::write(pki.key_file(name), &key[..bytes]).unwrap();
+            let error = Pki::create(folder.path()).unwrap_err().to_string();
+            assert!(error.contains(&format!("{name}.key is empty or truncated")), "{error}");
+            std::fs::write(pki.key_file(name), key).unwrap();
+        }
     }
 
     #[test]
