@@ -17,8 +17,9 @@ const BLOCKS_FILE: &str = "blocks";
 /// Size of the reserve. It is well below the default eviction thresholds, so that its release does not end the disk pressure.
 const RESERVE_BYTES: u64 = 64 << 20;
 const RESERVE_INODES: u64 = 1024;
-/// The reserve is created only while this multiple of its size is free, so that it does not take back the released space.
-const REFILL_FACTOR: u64 = 4;
+/// The reserve is created only while this multiple of its size is free. A store on the same disk needs up to 896 MiB to accept
+/// writes (`store::DiskLimits::SERVER`).
+const REFILL_FACTOR: u64 = 16;
 const REFILL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Removes the reserve in the node's folder if less than its size is free. Call it before the first write of a start. Errors are
@@ -103,6 +104,17 @@ mod tests {
             release(&folder, &disk(bytes, inodes));
             refill(&folder, &disk(bytes + RESERVE_BYTES, inodes + RESERVE_INODES)).unwrap();
             assert!(!folder.exists());
+        }
+    }
+
+    #[test]
+    fn the_reserve_does_not_take_the_space_that_the_store_needs() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join(FOLDER);
+        // The store raises NOSPACE below 512 MiB, and needs up to 896 MiB to end it.
+        for free_mib in [512, 896] {
+            refill(&folder, &disk(free_mib << 20, PLENTY)).unwrap();
+            assert!(!folder.exists(), "{free_mib} MiB");
         }
     }
 
