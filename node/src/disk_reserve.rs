@@ -1,4 +1,4 @@
-//! Keeps blocks and inodes that let a node start, and so evict, after pods have filled its disk.
+//! Reserves blocks and inodes, so that a node can start and evict pods after they have filled its disk.
 //!
 //! The reserve is a folder with one allocated file and many empty ones. It is released only at a start: earlier, the pod that fills
 //! the disk would take it.

@@ -129,9 +129,10 @@ async fn consider(
     Ok(decide(kind, cx, options, object))
 }
 
-/// True if watchers must see the grace period of 0 before a pod is removed. A marked pod that has ended gets no grace period
-/// anyway. Unlike in kube-apiserver, it is not marked again, which saves a write in each normal deletion.
+/// True if watchers must see the grace period of 0 before a pod is removed. Unlike in kube-apiserver, a terminating pod that has
+/// ended is not marked again, which saves a write in each normal deletion.
 fn needs_mark(kind: &Kind, stored: &Stored, object: &Value) -> bool {
+    // A pod that has ended or has no node gets 0 even if a longer period is requested.
     !stored.is_deleting() || kind.strategy.grace(object, Some(1)) != Grace::Seconds(0)
 }
 

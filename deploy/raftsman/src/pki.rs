@@ -122,7 +122,7 @@ impl Pki {
         files::create_private_folder(dir)?;
         let lock = pki.lock()?;
         if !dir.join("ca.crt").is_file() {
-            // An interrupted first start has not signed anything.
+            // `admin.crt` is written after `ca.crt`, so this folder was complete and its keys must be kept.
             if pki.certificate_file("admin").is_file() {
                 bail!(
                     "{} is missing: copy it from another server, a kubeconfig or a backup",

@@ -27,7 +27,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Open connections of one [`Connector`] that may be reused. Further ones serve one request. hyper limits idle connections only per
 /// endpoint, and each port of a pod can be one.
 const REUSABLE_MAX: usize = 4096;
-/// The part of one namespace. It is large because connections with a request in progress count, too.
+/// Reusable connections of one namespace. The limit is high because connections with a request in progress count, too.
 const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
 
 pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, io::Error>;
@@ -63,9 +63,9 @@ pub(crate) fn connector(http: HttpConnector) -> Connector {
     }))
 }
 
-/// The scheme and authority for a request to an endpoint. Its connection is reused within the namespace, and never without one.
+/// The scheme and authority for a request to an endpoint. Its connection is reused within `namespace`; with `None`, it is not reused.
 ///
-/// The namespace is the user name, because hyper passes only the URI to a [`Connector`]. It is not sent.
+/// The namespace is encoded as the user name of the URI, because hyper passes only the URI to a [`Connector`]. It is not sent.
 pub(crate) fn origin(endpoint: SocketAddr, namespace: Option<&str>) -> String {
     match namespace {
         Some(namespace) => format!("http://{namespace}@{endpoint}"),

@@ -82,6 +82,7 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     match look_up(path) {
         Ok(()) | Err(Errno::NOENT) => Ok(false),
         Err(Errno::XDEV) => Ok(true),
+        // For example, `openat2` is missing (before Linux 5.6) or blocked by seccomp.
         Err(_) => {
             let path = &as_listed(path);
             Ok(below(&fs::read(MOUNTS)?, path).contains(path))

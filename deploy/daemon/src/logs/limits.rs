@@ -15,7 +15,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 
 const PERIOD: Duration = Duration::from_secs(60);
-/// Output of one call site in a period. Further lines are dropped, and the next written one has their number.
+/// Output of one call site in a period. Further lines are dropped, and the next written line reports how many.
 const PERIOD_BYTES_MAX: usize = 32 * 1024;
 /// Length of a line of text, or of a string in JSON. The rest is replaced by [`CUT`].
 const TEXT_BYTES_MAX: usize = 8 * 1024;
