@@ -89,3 +89,18 @@ fn services_cannot_take_the_ports_of_etcd() {
     let reserved = crate::network::reserved_ports(&settings.expect("settings").resolve().expect("a configuration"));
     assert!(reserved.contains(&2379) && reserved.contains(&12379), "{reserved:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_does_not_replace_a_lost_store_or_lost_keys() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (config, stages) = (config(&folder.path().join("data")), super::Stages::default());
+    let first = super::start_control_plane(&config, &stages).await.expect("the first start");
+    stages.shut_down(&first.api, &first.member).await.expect("stopped");
+    for name in ["store", "pki"] {
+        let (path, moved) = (config.data_dir.join(name), folder.path().join(name));
+        std::fs::rename(&path, &moved).expect("moved");
+        let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+        assert!(error.to_string().starts_with(&path.display().to_string()) && !path.exists(), "{error:#}");
+        std::fs::rename(&moved, &path).expect("moved back");
+    }
+}
