@@ -111,3 +111,11 @@ fn a_directory_that_all_users_share_keeps_its_mode_and_is_rejected() {
     assert!(matches!(claim(&config(directory.path(), "a")), Err(StartError::DataDir { .. })));
     assert_eq!(fs::metadata(directory.path()).unwrap().permissions().mode() & 0o7777, 0o1777);
 }
+
+#[test]
+fn the_error_for_a_damaged_identity_names_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    fs::write(directory.path().join(IDENTITY_FILE), "x").unwrap();
+    let error = claim(&config(directory.path(), "a")).unwrap_err().to_string();
+    assert!(error.contains("identity.json is damaged"), "{error}");
+}
