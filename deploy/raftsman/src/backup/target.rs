@@ -98,10 +98,12 @@ fn lock(file: &File, part: &Path) -> Result<()> {
 
 impl Write for Target {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
+        let failed =
+            |error: io::Error| io::Error::new(error.kind(), format!("cannot write {}: {error}", self.path.display()));
+        let written = self.file.write(bytes).map_err(failed)?;
         self.unsynced_bytes += written;
         if self.unsynced_bytes >= SYNC_BYTES {
-            self.file.sync_data()?;
+            self.file.sync_data().map_err(failed)?;
             self.unsynced_bytes = 0;
         }
         if let Some(pace) = &mut self.pace {
@@ -170,6 +172,16 @@ mod tests {
         std::os::unix::fs::symlink(&other, &part).unwrap();
         assert!(Target::create(&path).is_err());
         assert_eq!(fs::read(&other).unwrap(), b"of another program");
+    }
+
+    #[test]
+    fn the_error_for_a_full_disk_names_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut target = Target::create(&folder.path().join("nightly")).unwrap();
+        target.file = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let error = target.write_all(b"state").unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert!(error.to_string().contains("nightly"), "{error}");
     }
 
     #[test]
