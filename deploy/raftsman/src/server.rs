@@ -144,12 +144,13 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     nodes::release_disk_reserve(config);
     let pki = Pki::create(&config.data_dir.join("pki"))?;
     let certificates = Certificates::open(config, &pki)?;
-    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
     // Other warnings about certificates begin only when there is a quorum.
     if let Err(error) = pki.check_store_ca() {
         tracing::warn!("{error:#}");
     }
     let member = store::start(store_config(config, &pki), &stages.store).await?;
+    // After the store has locked and accepted the directory: backups find the encryption keys through this file.
+    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
     // Before the API server, which does not start without a quorum.
     backup::socket::serve(&config.data_dir, member.backups(), &stages.store);
     let admission = Admission::new(config, &pki, member.members(), &stages.api);

@@ -104,3 +104,14 @@ async fn a_server_does_not_replace_a_lost_store_or_lost_keys() {
         std::fs::rename(&moved, &path).expect("moved back");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_second_start_keeps_the_settings_of_the_running_server() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (mut config, stages) = (config(&folder.path().join("data")), super::Stages::default());
+    let first = super::start_control_plane(&config, &stages).await.expect("the first start");
+    let settings = std::mem::take(&mut config.settings_toml);
+    assert!(super::start_control_plane(&config, &super::Stages::default()).await.is_err());
+    assert_eq!(std::fs::read_to_string(config.data_dir.join("settings.toml")).expect("settings"), settings);
+    stages.shut_down(&first.api, &first.member).await.expect("stopped");
+}
