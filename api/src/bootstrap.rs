@@ -92,6 +92,9 @@ async fn run_once(registry: &Registry, advertise: Option<SocketAddr>) -> Result<
     tolerate_rejection(flow_control::write(&bootstrap).await)?;
     tolerate_rejection(token_tracking::write(&bootstrap).await)?;
     tolerate_rejection(service_cidr::write(&bootstrap).await)?;
+    if let Ok(Some(warning)) = service_cidr::mismatch(&bootstrap).await {
+        tracing::warn!("{warning}");
+    }
     tolerate_rejection(service::write(&bootstrap, advertise).await)?;
     roles.or(classes).map_or(Ok(()), Err)
 }

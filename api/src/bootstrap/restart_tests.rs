@@ -32,6 +32,19 @@ async fn servers_do_not_rewrite_endpoints_that_have_their_addresses() {
     }
 }
 
+#[tokio::test]
+async fn another_service_range_causes_a_warning_but_a_second_family_does_not() {
+    for (range, warns) in [("10.96.0.0/24", false), ("10.96.0.0/24,fd96::/112", false), ("10.97.0.0/24", true)] {
+        let (store, _) = cluster().await;
+        let storage = Storage::new(store, ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: range.parse().unwrap(), node_ports: 30_000..=30_099 };
+        let registry = Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings);
+        run(&registry, None).await.unwrap();
+        let warning = service_cidr::mismatch(&Bootstrap { registry: &registry, user: server() }).await.unwrap();
+        assert_eq!(warning.is_some(), warns, "{range}: {warning:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_server_starts_with_a_full_store_and_writes_new_defaults_later() {
     let (store, registry) = cluster().await;

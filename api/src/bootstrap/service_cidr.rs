@@ -10,7 +10,7 @@ const NAME: &str = "kubernetes";
 
 pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
     let kind = bootstrap.kind("networking.k8s.io", "servicecidrs")?;
-    let cidrs: Value = bootstrap.registry.addresses().cidrs().map(|cidr| cidr.to_string()).collect();
+    let cidrs = configured(bootstrap);
     match bootstrap.find(kind, "", NAME).await? {
         None => bootstrap.create(kind, json!({"metadata": {"name": NAME}, "spec": {"cidrs": cidrs}})).await?,
         Some(found) if extended(&found, &cidrs).is_some() => {
@@ -26,6 +26,25 @@ pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
         Err(status) if status.reason != reason::NOT_FOUND => Err(status),
         _ => Ok(()),
     }
+}
+
+/// A warning if the stored ranges differ from the settings. As in kube-apiserver, the server still starts, because a planned change
+/// of the ranges passes through this state.
+pub(super) async fn mismatch(bootstrap: &Bootstrap<'_>) -> Result<Option<String>, Status> {
+    let kind = bootstrap.kind("networking.k8s.io", "servicecidrs")?;
+    let Some(found) = bootstrap.find(kind, "", NAME).await? else { return Ok(None) };
+    let (stored, own) = (&found["spec"]["cidrs"], configured(bootstrap));
+    Ok((*stored != own).then(|| {
+        format!(
+            "--service-cidr is {own}, but the ServiceCIDR {NAME} has {stored}: new Services get addresses from the flag's range, \
+             and pods may fail to reach them or the API server; restart with the stored range, and create another ServiceCIDR \
+             if you need more addresses"
+        )
+    }))
+}
+
+fn configured(bootstrap: &Bootstrap<'_>) -> Value {
+    bootstrap.registry.addresses().cidrs().map(|cidr| cidr.to_string()).collect()
 }
 
 /// The object with both ranges, if the cluster has got a second IP family since it was created.
