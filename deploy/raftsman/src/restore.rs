@@ -88,6 +88,8 @@ fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin:
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);
     if arguments.initial_cluster.as_deref().is_some_and(|members| members.contains(',')) {
         println!("restore the other members from the same file with --restore-id {origin}");
+    } else {
+        println!("this is a new cluster of one member; for several, restore each with --name and --initial-cluster");
     }
     if is_server {
         println!("start it with: raftsman server --config {dir}/{SETTINGS_FILE}");
