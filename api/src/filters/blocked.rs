@@ -159,8 +159,8 @@ impl Permit {
     }
 }
 
-/// Waits for the response to a request, or returns 403 if a long-running one is blocked before that. A proxy forwards the body of
-/// its request in this time, without a limit. Other requests have a deadline, and a write would continue in its task.
+/// Waits for the response to a request, or returns 403 if a long-running one is blocked before that. This ends proxied uploads,
+/// which have no time limit. Other requests are not interrupted: a write would still be stored after its client got 403.
 pub(crate) async fn unless_revoked(
     permit: &mut Option<Permit>,
     info: &RequestInfo,

@@ -148,7 +148,7 @@ fn write(path: &Path, content: &[u8], mode: u32, replaced: Option<fs::Metadata>)
     let part = path.with_extension("part");
     let has_wanted_access = replaced.is_some() || is_own_file(path, mode);
     let written = (|| -> std::io::Result<()> {
-        // A server must start on a full disk, where only its store can release space.
+        // An unchanged file is not replaced, so that a server can start on a full disk.
         if has_wanted_access && fs::read(path).is_ok_and(|old| old == content) {
             File::open(path)?.sync_all()?;
             return File::open(folder)?.sync_all();
