@@ -118,17 +118,29 @@ impl Pki {
     /// # Errors
     /// As [`Self::open`]; or a key is truncated, a used folder has lost `ca.crt`, or a file cannot be written.
     pub(crate) fn create(dir: &Path) -> Result<Self> {
+        Self::open_or_create(dir, false)
+    }
+
+    /// [`Self::create`] for the data directory of a server, whose kubeconfig also reveals the loss of the whole folder.
+    pub(crate) fn of_server(data_dir: &Path) -> Result<Self> {
+        Self::open_or_create(&data_dir.join("pki"), crate::kubeconfig::path(data_dir).exists())
+    }
+
+    fn open_or_create(dir: &Path, has_kubeconfig: bool) -> Result<Self> {
         let pki = Self { dir: dir.to_path_buf() };
+        let ca = pki.certificate_file("ca");
+        // Both files are written after `ca.crt`, so the check needs no lock.
+        let was_complete = has_kubeconfig || pki.certificate_file("admin").is_file();
+        if was_complete && !ca.is_file() {
+            bail!(
+                "{} is missing, but it existed before: copy the missing files of its folder from another server or a backup (a \
+                 kubeconfig has this one, too); if all keys are lost, move the folder and admin.kubeconfig away to create new ones",
+                ca.display()
+            );
+        }
         files::create_private_folder(dir)?;
         let lock = pki.lock()?;
-        if !dir.join("ca.crt").is_file() {
-            // `admin.crt` is written after `ca.crt`, so this folder was complete and its keys must be kept.
-            if pki.certificate_file("admin").is_file() {
-                bail!(
-                    "{} is missing: copy it from another server, a kubeconfig or a backup",
-                    pki.certificate_file("ca").display()
-                );
-            }
+        if !ca.is_file() {
             pki.write_shared(&issue::authority("raftsman-ca", AUTHORITY_LIFETIME)?, &issue::signing_key()?)?;
         }
         drop(lock);

@@ -140,9 +140,9 @@ struct ControlPlane {
 /// Creates keys, starts store and API server, and writes the administrator's kubeconfig.
 async fn start_control_plane(config: &Config, stages: &Stages) -> Result<ControlPlane> {
     files::claim_data_dir(&config.data_dir)?;
-    check_lost_folders(config)?;
+    check_lost_store(config)?;
     nodes::release_disk_reserve(config);
-    let pki = Pki::create(&config.data_dir.join("pki"))?;
+    let pki = Pki::of_server(&config.data_dir)?;
     let certificates = Certificates::open(config, &pki)?;
     // Other warnings about certificates begin only when there is a quorum.
     if let Err(error) = pki.check_store_ca() {
@@ -170,14 +170,14 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     Ok(ControlPlane { pki, certificates, authorities, member, api })
 }
 
-/// Rejects a used data directory in which the start would create an empty cluster or a new CA.
-fn check_lost_folders(config: &Config) -> Result<()> {
+/// Rejects a used data directory in which the start would create an empty cluster.
+fn check_lost_store(config: &Config) -> Result<()> {
     // The first start writes this file last.
     let kubeconfig = kubeconfig::path(&config.data_dir);
     if !kubeconfig.exists() {
         return Ok(());
     }
-    let (store, ca) = (config.data_dir.join("store"), config.data_dir.join("pki/ca.crt"));
+    let store = config.data_dir.join("store");
     // Other members detect a lost store, and the store detects the loss of a part.
     let has_peers = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
     ensure!(
@@ -185,13 +185,6 @@ fn check_lost_folders(config: &Config) -> Result<()> {
         "{} is missing or empty, but a server has run here: mount it or put it back, or use `raftsman restore`; to start an \
          empty cluster, delete {}",
         store.display(),
-        kubeconfig.display()
-    );
-    ensure!(
-        ca.exists(),
-        "{} is missing, but a server has run here: copy the missing files of its folder from another server or a backup; if \
-         all keys are lost, delete {} to create new ones",
-        ca.display(),
         kubeconfig.display()
     );
     Ok(())
