@@ -34,7 +34,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     super::nodes::release_disk_reserve(config);
     files::create_private_folder(&data_dir.join(FOLDER))?;
     let _lock = files::lock(&data_dir.join(FOLDER), || format!("a server is running on {}", data_dir.display()))?;
-    let pki = Pki::create(&data_dir.join("pki"))?;
+    let pki = Pki::of_server(data_dir)?;
     let certificates = Certificates::open(config, &pki)?;
     files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
     let reported_api = status::serve(config, None, &stages.api);

@@ -115,3 +115,16 @@ async fn a_rejected_second_start_keeps_the_settings_of_the_running_server() {
     assert_eq!(std::fs::read_to_string(config.data_dir.join("settings.toml")).expect("settings"), settings);
     stages.shut_down(&first.api, &first.member).await.expect("stopped");
 }
+
+#[tokio::test]
+async fn a_server_with_etcd_does_not_replace_lost_keys() {
+    let folder = tempfile::tempdir().expect("a folder");
+    // Without its CA file, the server cannot wait for etcd.
+    let (data_dir, missing) = (folder.path(), folder.path().join("missing"));
+    let text = format!("data-dir = {data_dir:?}\netcd-servers = 'https://192.0.2.1:2379'\netcd-cafile = {missing:?}");
+    let config = toml::from_str::<Settings>(&text).expect("settings").resolve().expect("a configuration");
+    std::fs::write(crate::kubeconfig::path(data_dir), "").expect("a kubeconfig");
+    let etcd = config.etcd.as_ref().expect("settings of etcd");
+    let error = super::etcd::serve(&config, etcd, &super::Stages::default()).await.expect_err("the keys are lost");
+    assert!(error.to_string().contains("ca.crt is missing") && !data_dir.join("pki").exists(), "{error:#}");
+}
