@@ -149,8 +149,12 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
         tracing::warn!("{error:#}");
     }
     let member = store::start(store_config(config, &pki), &stages.store).await?;
-    // After the store has locked and accepted the directory: backups find the encryption keys through this file.
-    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    let settings_file = config.data_dir.join(backup::SETTINGS_FILE);
+    let save_settings = || files::write_private(&settings_file, config.settings_toml.as_bytes());
+    // A restore recognizes the backup of a server by this file.
+    if !settings_file.exists() {
+        save_settings()?;
+    }
     // Before the API server, which does not start without a quorum.
     backup::socket::serve(&config.data_dir, member.backups(), &stages.store);
     let admission = Admission::new(config, &pki, member.members(), &stages.api);
@@ -165,6 +169,8 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     let reported_api = status::serve(config, Some(member.overview()), &stages.api);
     let keys = Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?;
     let api = start_api(config, &pki, &certificates, keys, member.client(), stages).await?;
+    // Backups find the encryption keys through this file, so it changes when the API server begins to write with them.
+    save_settings()?;
     // The first and only time.
     let _ = reported_api.set(api.clone());
     Ok(ControlPlane { pki, certificates, authorities, member, api })

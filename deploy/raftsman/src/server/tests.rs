@@ -128,3 +128,20 @@ async fn a_server_with_etcd_does_not_replace_lost_keys() {
     let error = super::etcd::serve(&config, etcd, &super::Stages::default()).await.expect_err("the keys are lost");
     assert!(error.to_string().contains("ca.crt is missing") && !data_dir.join("pki").exists(), "{error:#}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_start_that_serves_the_api_replaces_the_settings() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut config = config(&folder.path().join("data"));
+    for settings in ["# first", "# second"] {
+        config.settings_toml = settings.to_owned();
+        let stages = super::Stages::default();
+        let started = super::start_control_plane(&config, &stages).await.expect("a start");
+        stages.shut_down(&started.api, &started.member).await.expect("stopped");
+    }
+    config.settings_toml = "# wrong".to_owned();
+    config.encryption.file = Some(folder.path().join("missing.yaml"));
+    let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+    assert!(error.to_string().contains("missing.yaml"), "{error:#}");
+    assert_eq!(std::fs::read_to_string(config.data_dir.join("settings.toml")).expect("settings"), "# second");
+}
