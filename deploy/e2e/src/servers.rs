@@ -169,11 +169,13 @@ impl Servers {
         self.servers[index].process.take().map_or(Ok(()), |mut process| process.kill())
     }
 
-    /// Deletes the store of a server that is down, but not its keys, as if its disk had been replaced.
+    /// Deletes the store of a server that is down, but not its keys, as if its disk had been replaced. The kubeconfig is deleted,
+    /// too, so that only the other servers can detect the loss.
     ///
     /// # Errors
     /// The files cannot be deleted.
     pub fn wipe_store(&self, index: usize) -> Result<()> {
+        std::fs::remove_file(self.kubeconfig(index)).context("failed to delete the kubeconfig")?;
         let store = self.servers[index].data(self.folder.path()).join("store");
         std::fs::remove_dir_all(&store).with_context(|| format!("failed to delete {store:?}"))
     }

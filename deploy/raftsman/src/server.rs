@@ -184,12 +184,11 @@ fn check_lost_store(config: &Config) -> Result<()> {
         return Ok(());
     }
     let store = config.data_dir.join("store");
-    // Other members detect a lost store, and the store detects the loss of a part.
-    let has_peers = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
+    // A server that has joined never begins a cluster, and the store detects the loss of a part.
     ensure!(
-        has_peers || ["identity.json", "wal", "state"].iter().any(|name| store.join(name).exists()),
-        "{} is missing or empty, but a server has run here: mount it or put it back, or use `raftsman restore`; to start an \
-         empty cluster, delete {}",
+        config.has_joined || ["identity.json", "wal", "state"].iter().any(|name| store.join(name).exists()),
+        "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
+         server, or use `raftsman restore`; to start an empty cluster, delete {}",
         store.display(),
         kubeconfig.display()
     );

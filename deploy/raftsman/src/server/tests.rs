@@ -145,3 +145,18 @@ async fn only_a_start_that_serves_the_api_replaces_the_settings() {
     assert!(error.to_string().contains("missing.yaml"), "{error:#}");
     assert_eq!(std::fs::read_to_string(config.data_dir.join("settings.toml")).expect("settings"), "# second");
 }
+
+#[tokio::test]
+async fn a_server_with_peers_does_not_replace_a_lost_store() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut config = config(folder.path());
+    // Without --listen-peer-urls, the store fails instead of waiting for the peers.
+    config.initial_cluster = ["default", "b", "c"].map(|name| (name.to_owned(), format!("https://{name}:1"))).into();
+    std::fs::write(crate::kubeconfig::path(folder.path()), "").expect("a kubeconfig");
+    Pki::create(&folder.path().join("pki")).expect("keys");
+    for (has_joined, expected) in [(false, "store is missing or empty"), (true, "needs --listen-peer-urls")] {
+        config.has_joined = has_joined;
+        let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+        assert!(error.to_string().contains(expected), "{error:#}");
+    }
+}
