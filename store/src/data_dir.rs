@@ -213,7 +213,7 @@ impl IdentityFile {
         self.write(record)
     }
 
-    /// Binds the directory to its log at the first start. Later starts fail with another log or a lost state.
+    /// Binds the directory to its log at the first start. Later starts fail with another log, a lost state or lost ids.
     pub(crate) fn check(&self, found: StorageStatus) -> Result<(), StartError> {
         let known = self.record.lock().log_id;
         let lost = match known {
@@ -229,6 +229,10 @@ impl IdentityFile {
         }
         if known.is_some() {
             return Ok(());
+        }
+        // Random ids are bound to a log before its first entry, so these are not the ids in this log.
+        if self.restore_id() != 0 && !found.log_is_empty {
+            return Err(StartError::IdentityLost(self.directory.join(IDENTITY_FILE)));
         }
         let record = Record { log_id: Some(found.log_id), ..self.record.lock().clone() };
         self.write(record).map_err(|error| StartError::DataDir { path: self.directory.clone(), error })

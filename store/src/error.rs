@@ -42,6 +42,13 @@ pub enum StartError {
         .0.display()
     )]
     StateLost(PathBuf),
+    /// The random ids that belong to the log are lost.
+    #[error(
+        "{} was lost, and with it the ids of this member; put back a copy of it, replace this member if there are others, or run \
+         `raftsman backup save` here and restore that backup",
+        .0.display()
+    )]
+    IdentityLost(PathBuf),
     /// The data directory is an older copy of itself.
     #[error(
         "this member has acknowledged entries that its log no longer holds: its data directory was deleted or \

@@ -37,6 +37,7 @@ fn a_directory_without_its_log_is_rejected() {
 fn a_directory_whose_state_lacks_purged_entries_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (_lock, file) = claim(&config(directory.path(), "a")).unwrap();
+    file.check(found(5)).unwrap();
     let purged = StorageStatus { log_is_empty: false, purged_index: Some(9), ..found(5) };
     file.check(StorageStatus { applied_index: Some(9), ..purged }).unwrap();
     for applied_index in [None, Some(8)] {

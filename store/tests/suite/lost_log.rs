@@ -272,3 +272,24 @@ async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one
     let rejected = start().await.err();
     assert!(matches!(rejected, Some(StartError::StateLost(_))), "{rejected:?}");
 }
+
+#[tokio::test]
+async fn a_single_member_without_its_identity_does_not_start_and_can_be_saved() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = start_single(directory.path()).await;
+    put_at(&member.client(), "key", "value").await;
+    member.shut_down().await;
+    let path = directory.path().join("identity.json");
+    let identity = fs::read(&path).unwrap();
+    fs::remove_file(&path).unwrap();
+    // The first attempt writes a file with other ids.
+    for _ in 0..2 {
+        let error = store::start(single(directory.path()), &daemon::Supervisor::new()).await.err().expect("an error");
+        assert!(error.to_string().contains("identity.json was lost"), "{error}");
+    }
+    save_stopped(directory.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+    fs::write(&path, identity).unwrap();
+    let member = start_single(directory.path()).await;
+    assert_eq!(member.client().range(get("key")).await.unwrap().kvs[0].value, "value");
+    member.shut_down().await;
+}
