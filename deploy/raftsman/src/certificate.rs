@@ -150,6 +150,9 @@ fn check(data_dir: &Path, output: Output) -> Result<()> {
         Output::Json => println!("{}", serde_json::to_string_pretty(&rows)?),
         Output::Text => print!("{}", table(&rows)),
     }
+    for warning in pki.missing_key_warnings() {
+        eprintln!("warning: {warning}");
+    }
     let soon: Vec<&str> = rows.iter().filter(|row| row.expires_soon).map(|row| row.name.as_str()).collect();
     ensure!(soon.is_empty(), "these certificates expire soon or have expired: {}", soon.join(", "));
     Ok(())

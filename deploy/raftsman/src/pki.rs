@@ -168,6 +168,17 @@ impl Pki {
         Ok(())
     }
 
+    /// A warning for each authority without its key. That is no error, because an operator may keep the key elsewhere.
+    pub(crate) fn missing_key_warnings(&self) -> Vec<String> {
+        let warning = |key: PathBuf| {
+            format!(
+                "{} is missing, so this server cannot sign or renew certificates of that CA: copy it from another server or a backup",
+                key.display()
+            )
+        };
+        AUTHORITIES.into_iter().map(|name| self.key_file(name)).filter(|key| !key.is_file()).map(warning).collect()
+    }
+
     /// Makes a new folder with the authorities and the service-account key of an existing cluster.
     ///
     /// # Errors

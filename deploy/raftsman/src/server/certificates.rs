@@ -75,6 +75,9 @@ impl Certificates {
         names.extend(config.virtual_address.map(|address| address.to_string()));
         names.push(config.service_cidr.first_address().to_string());
         names.push(config.node.name.clone());
+        for warning in pki.missing_key_warnings() {
+            tracing::warn!("{warning}");
+        }
         pki.renew_due()?;
         pki.ensure_server(&config.name, &names)?;
         let used = Files::read(pki, &config.name)?;

@@ -160,3 +160,19 @@ async fn a_server_with_peers_does_not_replace_a_lost_store() {
         assert!(error.to_string().contains(expected), "{error:#}");
     }
 }
+
+#[test]
+fn a_server_warns_about_a_missing_ca_key() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (config, log) = (config(folder.path()), folder.path().join("log"));
+    let pki = Pki::create(&folder.path().join("pki")).expect("keys");
+    let log_of_start = || {
+        let subscriber = tracing_subscriber::fmt().with_writer(std::fs::File::create(&log).expect("a log")).finish();
+        let _guard = tracing::subscriber::set_default(subscriber);
+        super::Certificates::open(&config, &pki).expect("the key is optional");
+        std::fs::read_to_string(&log).expect("a log")
+    };
+    assert_eq!(log_of_start(), "");
+    std::fs::remove_file(pki.key_file("ca")).expect("removed");
+    assert!(log_of_start().contains("/ca.key is missing"));
+}
