@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show all certificates and keys; fails if one expires soon
+    /// Show all certificates and keys; fails if one expires soon or a key is truncated
     Check {
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
@@ -153,6 +153,7 @@ fn check(data_dir: &Path, output: Output) -> Result<()> {
     for warning in pki.missing_key_warnings() {
         eprintln!("warning: {warning}");
     }
+    pki.check_keys_are_complete()?;
     let soon: Vec<&str> = rows.iter().filter(|row| row.expires_soon).map(|row| row.name.as_str()).collect();
     ensure!(soon.is_empty(), "these certificates expire soon or have expired: {}", soon.join(", "));
     Ok(())
@@ -210,5 +211,14 @@ store-ca  CA       2036-01-01T00:00:00Z  CN=raftsman-store-ca                   
         pki.renew(&["admin".to_owned()], Some(Duration::ZERO)).unwrap();
         let error = check(folder.path(), Output::Json).unwrap_err().to_string();
         assert_eq!(error, "these certificates expire soon or have expired: admin");
+    }
+
+    #[test]
+    fn the_check_fails_for_a_truncated_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        std::fs::write(pki.key_file("ca"), &pki.pair("ca").unwrap().key[..100]).unwrap();
+        let error = check(folder.path(), Output::Text).unwrap_err().to_string();
+        assert!(error.contains("ca.key is empty or truncated"), "{error}");
     }
 }

@@ -153,7 +153,7 @@ impl Pki {
     }
 
     /// Rejects truncated keys. Some are only copied to the kubeconfig and to backups, or not used until the next renewal.
-    fn check_keys_are_complete(&self) -> Result<()> {
+    pub(crate) fn check_keys_are_complete(&self) -> Result<()> {
         for path in self.files()? {
             if path.extension().is_some_and(|extension| extension == "key")
                 && !files::read(&path)?.contains("-----END ")
