@@ -1,0 +1,120 @@
+//! Signs leaf certificates that are missing or outdated, or whose renewal an operator requests.
+
+use super::issue::{self, Leaf};
+use super::store_ca::STORE_CA;
+use super::{AUTHORITIES, FRONT_PROXY_CA, Facts, Pair, Pki, Use, read};
+use crate::files;
+use anyhow::{Context, Result, bail};
+use std::time::Duration;
+
+impl Pki {
+    /// Renews all certificates that are due, or whose authority has been replaced, also copies of those of other servers.
+    ///
+    /// # Errors
+    /// As for [`Self::ensure_server`].
+    pub(crate) fn renew_due(&self) -> Result<()> {
+        let _lock = self.lock()?;
+        for (name, facts) in self.leaves()? {
+            if let (Some(authority), Some(leaf)) = (self.authority_of(&facts), Leaf::of(&facts)) {
+                self.ensure(authority, &name, &leaf)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Renews the certificates with these names, or all, with a new key. Without `lifetime`, they are valid for as long as before.
+    /// Returns their names. The store CA is renewed only if it is named, and keeps its key.
+    ///
+    /// # Errors
+    /// There is no such certificate, or another CA has signed it; or as for [`Self::ensure_server`].
+    pub(crate) fn renew(&self, names: &[String], lifetime: Option<Duration>) -> Result<Vec<String>> {
+        let _lock = self.lock()?;
+        let mut leaves = self.leaves()?;
+        if !names.is_empty() {
+            let is_known = |name: &str| name == STORE_CA || leaves.iter().any(|(known, _)| known == name);
+            if let Some(unknown) = names.iter().find(|name| !is_known(name.as_str())) {
+                bail!("there is no certificate {unknown:?} that can be renewed");
+            }
+            leaves.retain(|(name, _)| names.contains(name));
+        }
+        let mut renewed = Vec::new();
+        if names.iter().any(|name| name == STORE_CA) {
+            self.renew_store_ca(lifetime)?;
+            renewed.push(STORE_CA.to_owned());
+        }
+        for (name, facts) in leaves {
+            let (Some(authority), Some(leaf)) = (self.authority_of(&facts), Leaf::of(&facts)) else {
+                if names.is_empty() {
+                    continue;
+                }
+                bail!("{name}.crt was signed by {:?}, not by the cluster", facts.issuer);
+            };
+            self.write(&name, &self.sign(authority, &leaf, lifetime.unwrap_or(facts.lifetime()))?)?;
+            renewed.push(name);
+        }
+        Ok(renewed)
+    }
+
+    /// The certificates of servers and clients that have a key here.
+    fn leaves(&self) -> Result<Vec<(String, Facts)>> {
+        let mut certificates = self.certificates()?;
+        certificates.retain(|(name, facts)| facts.usage.is_some() && self.key_file(name).is_file());
+        Ok(certificates)
+    }
+
+    /// The authority that has signed a certificate; `None` for one of another organization.
+    fn authority_of(&self, leaf: &Facts) -> Option<&'static str> {
+        let has_signed = |authority: &&str| {
+            let trusted = files::read(&self.certificate_file(authority)).unwrap_or_default();
+            let mut trusted = read::split(&trusted).into_iter().filter_map(|pem| Facts::of(&pem).ok());
+            trusted.any(|facts| facts.subject == leaf.issuer)
+        };
+        AUTHORITIES.into_iter().chain([FRONT_PROXY_CA]).find(has_signed)
+    }
+
+    /// The caller holds the lock.
+    pub(super) fn ensure(&self, authority: &str, name: &str, leaf: &Leaf) -> Result<()> {
+        let mut lifetime = issue::LEAF_LIFETIME;
+        if let Ok(existing) = files::read(&self.certificate_file(name))
+            && self.key_file(name).is_file()
+        {
+            let facts = Facts::of(&existing).with_context(|| format!("{name}.crt"))?;
+            if self.is_current(authority, &existing, &facts, leaf)? {
+                return Ok(());
+            }
+            lifetime = facts.lifetime();
+        }
+        self.write(name, &self.sign(authority, leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?)
+    }
+
+    fn is_current(&self, authority: &str, pem: &str, facts: &Facts, wanted: &Leaf) -> Result<bool> {
+        if facts.is_due() || !wanted.names.iter().all(|name| facts.names.contains(&read::canonical(name))) {
+            return Ok(false);
+        }
+        // Without the authority's key, the certificate can only be kept; also if an operator brought one from elsewhere.
+        let (Ok(signer), Some(signed_by)) = (self.signer(authority), self.authority_of(facts)) else { return Ok(true) };
+        let chain = self.chain(authority, &signer, wanted)?;
+        let signer = Facts::of(&signer.certificate)?;
+        // Earlier releases gave this group to `kubelet-client`.
+        let is_admin = facts.organisation.as_deref() == Some("system:masters");
+        Ok(signed_by == authority
+            && (!is_admin || facts.organisation == wanted.organisation)
+            && facts.issuer == signer.subject
+            && read::split(pem).into_iter().skip(1).collect::<String>() == chain)
+    }
+
+    /// Signs a certificate with a new key.
+    pub(super) fn sign(&self, authority: &str, leaf: &Leaf, lifetime: Duration) -> Result<Pair> {
+        let signer = self.signer(authority)?;
+        let mut pair = issue::leaf(&signer, leaf, lifetime)?;
+        pair.certificate += &self.chain(authority, &signer, leaf)?;
+        Ok(pair)
+    }
+
+    /// The certificate that a server sends after its own, so that clients accept it that only know the old authority.
+    fn chain(&self, authority: &str, signer: &Pair, leaf: &Leaf) -> Result<String> {
+        let Some(cross_signed) = self.cross_signed(authority) else { return Ok(String::new()) };
+        let is_for_signer = Facts::of(&cross_signed)?.public_key == Facts::of(&signer.certificate)?.public_key;
+        Ok(if is_for_signer && leaf.usage != Use::Client { cross_signed } else { String::new() })
+    }
+}
