@@ -6,10 +6,12 @@
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
+use std::collections::VecDeque;
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 /// Folders that a measurement keeps open. It closes those further up and reopens them when it returns to them.
 const OPEN_MAX: usize = 32;
@@ -17,6 +19,10 @@ const OPEN_MAX: usize = 32;
 const BLOCK_BYTES: u64 = 512;
 /// Attempts to remove a folder while new files keep appearing in it.
 const ATTEMPTS_MAX: u32 = 16;
+/// Time to remove one folder on a full disk; then the removal fails. A container can make the descent endless by moving folders.
+const PRUNE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Levels that [`prune`] can return to, about 5 MB. Those further up need another descent.
+const PRUNED_LEVELS_MAX: usize = 1 << 16;
 
 /// Returns the bytes that a file or folder occupies. Other file systems that are mounted below it are not counted.
 ///
@@ -79,7 +85,7 @@ pub(crate) fn walk(
     bytes
 }
 
-/// One folder on the path from the top to the folder that is being measured.
+/// One folder on the path from the top to the folder that is being measured or pruned.
 struct Level {
     /// `None` while it is closed.
     dir: Option<Dir>,
@@ -169,6 +175,7 @@ impl Moved {
 
     /// Moves a folder to the top folder.
     fn add(&mut self, from: &OwnedFd, name: &CStr, top: &OwnedFd) -> io::Result<()> {
+        let began = Instant::now();
         loop {
             self.last += 1;
             match renameat(from, name, top, Self::name(self.last)?) {
@@ -176,7 +183,7 @@ impl Moved {
                 // The name is in use: try the next number.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
                 // The top folder needs another block. Free space until the move succeeds or the folder is gone.
-                Err(Errno::NOSPC | Errno::DQUOT) => prune(from, name)?,
+                Err(Errno::NOSPC | Errno::DQUOT) => prune(from, name, || began.elapsed() > PRUNE_MAX)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -199,23 +206,38 @@ fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved) -> io::Result<()> {
     remove_empty(top, name).map(drop)
 }
 
-/// Removes a folder if it is empty, and otherwise at least one entry below it. This needs no free space, but is too slow for whole
-/// trees: each call descends along one path to its end.
-fn prune(parent: &OwnedFd, name: &CStr) -> io::Result<()> {
+/// Removes a folder in place, which needs no free space. Of a tree with more than [`PRUNED_LEVELS_MAX`] levels, one call removes
+/// only a part. Fails if `is_over` returns true or a folder is moved.
+fn prune(parent: &OwnedFd, name: &CStr, is_over: impl Fn() -> bool) -> io::Result<()> {
     if remove_empty(parent, name)? {
         return Ok(());
     }
-    let mut next = Some(open(parent, name)?);
-    while let Some(folder) = next.take() {
-        for inner in names(&folder)? {
-            let inner = inner?;
-            if !unlink(&folder, &inner)? && !remove_empty(&folder, &inner)? {
-                next = Some(open(&folder, &inner)?);
-                break;
-            }
+    let mut level = Level::new(open(parent, name)?)?;
+    let mut above: VecDeque<Level> = VecDeque::new();
+    while let Some(dir) = level.dir.as_mut() {
+        if is_over() {
+            return Err(io::ErrorKind::TimedOut.into());
         }
+        let Some(entry) = dir.read().transpose()? else {
+            let Some(mut outer) = above.pop_back() else { break };
+            outer.reopen(dir)?;
+            level = outer;
+            continue;
+        };
+        let (at, inner) = (dir.fd()?, entry.file_name());
+        if is_dot(inner) || unlink(at, inner)? || remove_empty(at, inner)? {
+            level.offset = entry.offset();
+            continue;
+        }
+        let below = Level::new(open(at, inner)?)?;
+        if above.len() == PRUNED_LEVELS_MAX {
+            above.pop_front();
+        }
+        // The offset stays, so this entry is read again when its folder is empty.
+        above.push_back(Level { dir: None, ..level });
+        level = below;
     }
-    Ok(())
+    remove_empty(parent, name).map(drop)
 }
 
 fn open(at: impl AsFd, path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
@@ -338,5 +360,17 @@ mod tests {
         remove(&folder).unwrap();
         remove(&kept).unwrap();
         assert!(!kept.exists(), "a file is removed as well");
+    }
+
+    #[test]
+    fn pruning_takes_linear_time_and_has_a_time_limit() {
+        let root = tempfile::tempdir().unwrap();
+        for depth in 1..=100 {
+            fs::create_dir_all(root.path().join("d/".repeat(depth)).join("side/leaf")).unwrap();
+        }
+        let (top, steps) = (open(CWD, root.path()).unwrap(), std::cell::Cell::new(0));
+        assert_eq!(prune(&top, c"d", || true).unwrap_err().kind(), io::ErrorKind::TimedOut);
+        prune(&top, c"d", || steps.replace(steps.get() + 1) > 3000).unwrap();
+        assert!(!root.path().join("d").exists());
     }
 }
