@@ -1,7 +1,7 @@
-//! Fills the disk of the leader of three members while a client writes. The disk is a tmpfs, so the test needs root.
+//! Runs members, servers and agents on a full disk. The disk is a tmpfs, so the tests need root.
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Members, binary};
+use e2e::{Members, Process, binary};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,6 +14,8 @@ use tempfile::TempDir;
 
 /// Enough for the log, the reserve of 256 MiB, and the 640 MiB that must be free to end a pause.
 const DISK_BYTES: u64 = 1280 << 20;
+const DISK_INODES: usize = 4096;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 /// At this rate the puts do not fill a write buffer of RocksDB. See "A full disk" in `store/ARCHITECTURE.md`.
 const PUT_INTERVAL: Duration = Duration::from_millis(5);
@@ -62,13 +64,45 @@ async fn a_leader_with_a_full_disk_blocks_no_writes_and_catches_up() -> Result<(
     load.members.check()
 }
 
+#[tokio::test]
+async fn servers_and_agents_release_the_disk_reserve_before_their_first_write() -> Result<()> {
+    let server = format!("server --no-node --secure-port {}", e2e::server::free_port()?);
+    let on_etcd = format!("{server} --etcd-servers http://127.0.0.1:1");
+    for arguments in [server.as_str(), on_etcd.as_str(), "agent --server https://127.0.0.1:1"] {
+        let (disk, logs) = (Disk::mount()?, tempfile::tempdir()?);
+        let data = disk.0.path().join("data");
+        let reserve = data.join("node/reserve");
+        fs::create_dir_all(&reserve)?;
+        if arguments.starts_with("agent") {
+            // The run that created the reserve has also left this folder.
+            fs::create_dir(data.join("agent"))?;
+        }
+        let full = (0..DISK_INODES).find_map(|number| File::create(reserve.join(number.to_string())).err());
+        ensure!(full.is_some_and(|error| error.kind() == io::ErrorKind::StorageFull), "the disk has free inodes");
+
+        let mut command = Command::new(binary::raftsman()?);
+        command.args(arguments.split(' ')).arg("--data-dir").arg(&data);
+        let mut process = Process::start(command, &logs.path().join("log"))?;
+        let (deadline, mut running) = (Instant::now() + TEST_TIMEOUT, process.check());
+        // After this write the process may end, because it has no cluster.
+        while !data.join("settings.toml").exists() {
+            running.with_context(|| arguments.to_owned())?;
+            ensure!(Instant::now() < deadline, "{arguments}: timeout\n{}", process.log_tail());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            running = process.check();
+        }
+        ensure!(!reserve.exists(), "{arguments}: the reserve is left");
+    }
+    Ok(())
+}
+
 /// A tmpfs; unmounted when dropped.
 struct Disk(TempDir);
 
 impl Disk {
     fn mount() -> Result<Self> {
         let folder = tempfile::tempdir()?;
-        let size = format!("size={DISK_BYTES}");
+        let size = format!("size={DISK_BYTES},nr_inodes={DISK_INODES}");
         let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder.path()).output()?;
         ensure!(output.status.success(), "failed to mount a tmpfs: {output:?}");
         Ok(Self(folder))
