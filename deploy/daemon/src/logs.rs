@@ -3,6 +3,7 @@
 mod limits;
 
 use limits::Limited;
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
@@ -37,9 +38,22 @@ fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) {
         Format::Text => builder.with_ansi(false).map_event_format(|inner| Limited::new(inner, format)).try_init(),
         Format::Json => builder.json().map_event_format(|inner| Limited::new(inner, format)).try_init(),
     };
-    if outcome.is_err() {
-        tracing::debug!("logs were already set up");
+    match outcome {
+        Ok(()) => log_panics(),
+        Err(_) => tracing::debug!("logs were already set up"),
     }
+}
+
+/// Reports panics as log lines, with their format and limits. If the filter would hide them, they stay on standard error.
+fn log_panics() {
+    if !tracing::enabled!(tracing::Level::ERROR) {
+        return;
+    }
+    std::panic::set_hook(Box::new(|panic| {
+        let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+        let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
+        tracing::error!(thread = thread.name(), backtrace = backtrace.as_deref(), "{panic}");
+    }));
 }
 
 #[cfg(test)]
@@ -57,6 +71,7 @@ mod tests {
             return None;
         }
         let mut child = Command::new(std::env::current_exe().unwrap());
+        child.arg("--nocapture").env_remove("RUST_BACKTRACE");
         let output = child.arg(test).env(IN_CHILD, "1").env_remove("RAFTSMAN_LOG").output().unwrap();
         Some(String::from_utf8(output.stderr).unwrap())
     }
@@ -113,5 +128,17 @@ mod tests {
             .output()
             .unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+    }
+
+    #[test]
+    fn panics_have_the_limits_of_other_lines() {
+        let events = || {
+            for _ in 0..100 {
+                assert!(std::panic::catch_unwind(|| assert_eq!("x".repeat(20_000), "")).is_err());
+            }
+        };
+        let Some(log) = log_of("panics_have_the_limits_of_other_lines", Format::Text, events) else { return };
+        assert!((1..100_000).contains(&log.len()), "{}", log.len());
+        assert!(log.lines().all(|line| line.contains("logs.rs:") && line.ends_with("x[cut]")), "{log}");
     }
 }
