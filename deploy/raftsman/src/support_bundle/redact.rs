@@ -8,11 +8,11 @@ use regex::{Captures, Regex};
 const REDACTED: &str = "[redacted]";
 
 /// The groups of each pattern are kept, and the rest of the match is removed.
-const PATTERNS: [&str; 12] = [
+const PATTERNS: [&str; 14] = [
     // A private key, also with headers or with a prefix in each line. If its END line is missing, the match ends with the base64.
     concat!(
         r"(-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----)",
-        r"(?:(?:-{0,4}[^-])*-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|(?:[A-Za-z0-9+/=\s]|\\+[nr])*)"
+        r"(?:(?:-{0,4}[^-])*-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|(?:[A-Za-z0-9+/=\s]|\\+[nrt])*)"
     ),
     // A string of several lines in TOML.
     r#"(?is)((?:token|password|passwd|secret|api[_-]?key) ?= ?)(?:""".*?(?:"""|\[cut\])|'{3}.*?(?:'{3}|\[cut\]))"#,
@@ -26,14 +26,18 @@ const PATTERNS: [&str; 12] = [
     r#"(://)[^/\s"]+@"#,
     // An Authorization header.
     r"((?:[Bb]earer|Basic) )[A-Za-z0-9._~+/=-]{8,}",
+    // The quoted value of a key that is named like a credential. It can have spaces and tabs.
+    r#"(?i)((?:token|password|passwd|secret|api[_-]?key)(?: ?= ?|\\?": ?)\\?")(?:[^\r\n"\\]|\\+t)+"#,
     // A flag, parameter or JSON field that is named like a credential.
     r#"(?i)((?:token|password|passwd|secret|api[_-]?key)(?: ?= ?\\?"?|\\?": ?\\?"))[^\s"\\&]+"#,
     // An unquoted key of YAML at the start of a line, a string or an entry. Its value can have spaces.
-    r#"(?im)((?:^|\\[nt]|[{,"])[ \t-]*[a-z0-9_.-]*(?:token|password|passwd|secret|api[_-]?key): +(?:\\?")?)[^\r\n"\\]+"#,
+    r#"(?im)((?:^|\\[nt]|[{,"])[ \t-]*[a-z0-9_.-]*(?:token|password|passwd|secret|api[_-]?key): +(?:\\?")?)(?:[^\r\n"\\]|\\+t)+"#,
     // Such a key within a line. `token:` and `secret:` alone are left out, because the cause of an error often follows them.
     r#"(?i)((?:[a-z_-]token|password|passwd|[a-z_-]secret|api[_-]?key): +(?:\\?")?)[^\s"\\]+"#,
     // These two keys, if only one word follows in the line.
-    r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|[^\s"\\]+)($|\\n)"#,
+    r#"(?im)((?:token|secret): +)(?:"[^"\n]*"|(?:[^\s"\\]|\\+t)+)($|\\n)"#,
+    // The rest of a removed word after an escaped tab. It can also be another key, so the patterns above come first.
+    r#"()\[redacted\](?:\\+t[^\s"\\]*)+"#,
     // The last word of a log line that `daemon::logs` has cut. The patterns above may not recognize a part of a credential.
     r#"()(?:[^\s"\\\]]|\\.)+(\[cut\])"#,
 ];
@@ -175,6 +179,22 @@ mod tests {
             r#"apiserver_request_total{resource="secrets"} 3"#,
         ] {
             assert_eq!(redactor.apply(text), text);
+        }
+    }
+
+    #[test]
+    fn an_escaped_tab_does_not_end_a_credential() {
+        let redactor = Redactor::new().unwrap();
+        for (text, expected) in [
+            (r"got\npassword: one\ttwo three\nnext", r"got\npassword: [redacted]\nnext"),
+            (r"got password: one\ttwo next", "got password: [redacted] next"),
+            (r"got token=one\\ttwo next", "got token=[redacted] next"),
+            (r"got token: one\ttwo", "got token: [redacted]"),
+            (r#"{"password":"one\ttwo three","a":1}"#, r#"{"password":"[redacted]","a":1}"#),
+            (r"got\n\ttoken: one\n\t\ttwo\n\tnext", r"got\n\ttoken: [redacted]\n\t\t[redacted]\n\tnext"),
+            (r"-----BEGIN PRIVATE KEY-----\n\tMHcC\n\tAQ==", "-----BEGIN PRIVATE KEY-----[redacted]"),
+        ] {
+            assert_eq!(redactor.apply(text), expected);
         }
     }
 }

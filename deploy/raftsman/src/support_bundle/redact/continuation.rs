@@ -26,7 +26,7 @@ struct Open {
 impl Continuations {
     pub(super) fn new() -> Result<Self, regex::Error> {
         // A key at the start of a line, or anywhere if a block (`|` or `>`) follows.
-        let key = format!(r"(?i)^[ \t-]*[a-z0-9_.-]*{KEY}(?:[ \r\\]|$)|{KEY} +[|>][0-9+-]*[ \r\\]*$");
+        let key = format!(r"(?i)^(?:[ \t-]|\\t)*[a-z0-9_.-]*{KEY}(?:[ \r\\]|$)|{KEY} +[|>][0-9+-]*[ \r\\]*$");
         Ok(Self { key: Regex::new(&key)?, journal_prefix: Regex::new(JOURNAL_PREFIX)? })
     }
 
@@ -50,7 +50,7 @@ impl Continuations {
                 out.push_str(newline);
             }
             let body = &line[self.journal_prefix.find(line).map_or(0, |prefix| prefix.end())..];
-            let content = body.trim_start();
+            let content = trim_start(body, char::is_whitespace);
             let indent = body.len() - content.len();
             let start = out.len();
             match open {
@@ -74,9 +74,17 @@ impl Continuations {
     fn open(&self, line: &str) -> Option<Open> {
         let key = self.key.find(line)?;
         let key_indent =
-            if key.start() == 0 { line.len() - line.trim_start_matches([' ', '\t', '-']).len() } else { 0 };
+            if key.start() == 0 { line.len() - trim_start(line, |c| matches!(c, ' ' | '\t' | '-')).len() } else { 0 };
         Some(Open { key_indent, is_text: !trim_end(line).ends_with(':') })
     }
+}
+
+/// Removes the indentation, including escaped tabs.
+fn trim_start(mut line: &str, is_indent: fn(char) -> bool) -> &str {
+    while let Some(rest) = line.strip_prefix(is_indent).or(line.strip_prefix(r"\t")) {
+        line = rest;
+    }
+    line
 }
 
 /// Also removes the backslashes of a line break that was escaped several times.
