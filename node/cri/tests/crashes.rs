@@ -1,0 +1,26 @@
+//! Starts containerd with the files that a power loss or a killed agent leaves.
+
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+use node_cri::supervise::{Containerd, Settings, Tools};
+use std::path::Path;
+use std::process::Command;
+
+fn tools() -> Option<Tools> {
+    Tools::find().inspect_err(|missing| eprintln!("SKIPPED: {missing}")).ok()
+}
+
+/// Runs a script in a folder. Returns true if it succeeds.
+fn shell(folder: &Path, script: &str) -> bool {
+    Command::new("sh").args(["-ec", script]).current_dir(folder).status().unwrap().success()
+}
+
+#[test]
+fn a_mount_that_a_killed_agent_has_left_does_not_block_the_start() {
+    let Some(tools) = tools() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    assert!(shell(folder.path(), "mkdir -p overlay-probe/merged; mount -t tmpfs tmpfs overlay-probe/merged"));
+    let configured = Containerd::configure(folder.path(), tools, &Settings::default());
+    shell(folder.path(), "umount --quiet overlay-probe/merged");
+    configured.unwrap();
+}
