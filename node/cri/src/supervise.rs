@@ -1,8 +1,9 @@
 //! Runs a containerd for the node agent: configures, starts, restarts and stops it.
 //!
-//! All its files are in one directory, whose entry `state` can be a link to another folder. It shares nothing with another
-//! containerd of the machine. Containers survive a restart, because their parent processes are the shims, not containerd.
+//! All its files are in one directory, whose entry `state` can be a link to another folder. It shares only CNI's cache with
+//! another containerd of the machine. Containers survive a restart, because their parent processes are the shims, not containerd.
 
+mod cni_state;
 mod config;
 mod mirrors;
 mod process;
@@ -20,6 +21,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
+/// Contains the reserved addresses of pods, in one folder per network.
+const ADDRESSES_FOLDER: &str = "net.addresses";
 /// Maximum time until containerd responds after its start.
 const START_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks if containerd responds.
@@ -46,10 +49,11 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// Writes the configuration of containerd to `directory`.
+    /// Writes the configuration of containerd to `directory`, and repairs the state of CNI after a power loss.
     pub fn configure(directory: &Path, tools: Tools, settings: &Settings) -> io::Result<Self> {
         let network = directory.join("net.d");
         std::fs::create_dir_all(&network)?;
+        cni_state::repair(&directory.join(ADDRESSES_FOLDER).join(config::NETWORK));
         let snapshotter = config::snapshotter(directory)?;
         if !tools.has_iptables {
             tracing::warn!("iptables is missing: host ports are not forwarded");
@@ -66,7 +70,7 @@ impl Containerd {
 
     /// Connects new pods to a bridge. containerd notices the changed file, which also stays for its next start.
     pub fn use_bridge(&self, bridge: &Bridge) -> io::Result<()> {
-        let (addresses, has_iptables) = (self.directory.join("net.addresses"), self.tools.has_iptables);
+        let (addresses, has_iptables) = (self.directory.join(ADDRESSES_FOLDER), self.tools.has_iptables);
         let list = config::network(bridge, &addresses, has_iptables && self.tools.has_portmap, has_iptables);
         let path = self.directory.join("net.d/10-raftsman.conflist");
         if std::fs::read_to_string(&path).is_ok_and(|existing| existing == list) {

@@ -24,3 +24,17 @@ fn a_mount_that_a_killed_agent_has_left_does_not_block_the_start() {
     shell(folder.path(), "umount --quiet overlay-probe/merged");
     configured.unwrap();
 }
+
+#[test]
+fn empty_files_of_cni_are_removed() {
+    let Some(tools) = tools() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let (addresses, results) = (folder.path().join("net.addresses/raftsman"), "/var/lib/cni/results");
+    std::fs::create_dir_all(&addresses).unwrap();
+    std::fs::create_dir_all(results).unwrap();
+    assert!(shell(&addresses, "touch lock 10.0.0.2; echo sandbox > 10.0.0.3"));
+    let result = tempfile::NamedTempFile::new_in(results).unwrap();
+    Containerd::configure(folder.path(), tools, &Settings::default()).unwrap();
+    assert!(!result.path().exists());
+    assert_eq!(["lock", "10.0.0.2", "10.0.0.3"].map(|name| addresses.join(name).exists()), [true, false, true]);
+}

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// Name of the network bridge for the pods of this machine.
 pub const BRIDGE: &str = "raftsman0";
+/// Name of the CNI network with that bridge.
+pub(super) const NETWORK: &str = "raftsman";
 /// The folders in which CNI plugins install their programs and their configuration.
 pub(super) const INSTALLED_CNI: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
 /// The usual folder for an administrator's certificates and mirrors of registries.
@@ -145,7 +147,7 @@ pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_
             "capabilities": { "portMappings": true },
         }));
     }
-    format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": "raftsman", "plugins": plugins }))
+    format!("{:#}\n", json!({ "cniVersion": "0.4.0", "name": NETWORK, "plugins": plugins }))
 }
 
 /// Returns `overlayfs` if a test mount in `directory` succeeds, otherwise `native`, which copies files.
