@@ -329,11 +329,18 @@ impl Runtime for Client {
     }
 
     async fn pull_image(&self, image: &str, credentials: Option<&Credentials>) -> Result<String> {
+        let before = if self.importer.is_some() { self.image_status(image).await.ok().flatten() } else { None };
         let request = proto::PullImageRequest {
             image: Some(convert::image_spec(image)),
             auth: credentials.map(convert::credentials),
         };
         let response = call(request, PULL_TIMEOUT, async |call| self.images.clone().pull_image(call).await).await?;
+        // With `imagePullPolicy: Always`, most pulls unpack nothing.
+        if let Some(importer) = &self.importer
+            && before.is_none_or(|old| old.id != response.image_ref)
+        {
+            importer.sync().await;
+        }
         Ok(response.image_ref)
     }
 

@@ -11,6 +11,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 use tokio::io::{AsyncBufRead, BufReader};
 use tokio::process::Command;
 
@@ -21,6 +22,8 @@ pub const PAUSE_IMAGE: &str = "raftsman.local/pause:1";
 const PAUSE_SCRIPT: &str = "trap 'exit 0' TERM INT; while :; do /bin/busybox sleep 86400 & wait $!; done";
 /// Archives are read in parts of this size.
 const READ_BYTES: usize = 1 << 20;
+/// Longest wait for the disk after an import or a pull. Then the image is used although it is not durable yet.
+const SYNC_MAX: Duration = Duration::from_secs(30);
 /// The containerd namespace that CRI uses.
 const NAMESPACE: &str = "k8s.io";
 
@@ -104,7 +107,7 @@ impl ImageSource {
 pub struct Importer {
     /// Path of `ctr`.
     pub ctr: PathBuf,
-    /// Socket of containerd.
+    /// Socket of containerd, next to its folder `root`.
     pub socket: PathBuf,
     /// Snapshotter that unpacks the layers.
     pub snapshotter: &'static str,
@@ -116,7 +119,9 @@ impl Importer {
     /// # Errors
     /// `ctr` cannot be run or fails; the error contains its output.
     pub async fn import(&self, archive: &[u8]) -> Result<()> {
-        self.import_from(archive).await
+        self.import_from(archive).await?;
+        self.sync().await;
+        Ok(())
     }
 
     /// Imports the archives `*.tar` of a folder, if it exists. A failure is logged and does not affect the other archives.
@@ -125,8 +130,8 @@ impl Importer {
         let mut archives: Vec<PathBuf> =
             files.filter(|path| path.extension().is_some_and(|end| end == "tar")).collect();
         archives.sort();
-        for path in archives {
-            let imported = match tokio::fs::File::open(&path).await {
+        for path in &archives {
+            let imported = match tokio::fs::File::open(path).await {
                 Ok(file) => self.import_from(BufReader::with_capacity(READ_BYTES, file)).await,
                 Err(error) => Err(Error::new(ErrorKind::Other, error.to_string())),
             };
@@ -134,6 +139,12 @@ impl Importer {
                 Ok(()) => tracing::info!(archive = %path.display(), "imported images"),
                 Err(error) => tracing::warn!(archive = %path.display(), %error, "skipping an archive of images"),
             }
+        }
+        // Each start of the agent repeats these imports. Waiting for a busy disk would delay its heartbeats.
+        if !archives.is_empty()
+            && let Err(error) = self.sync_command().spawn()
+        {
+            tracing::warn!(%error, "failed to sync the file system of images");
         }
     }
 
@@ -159,6 +170,24 @@ impl Importer {
         }
         let message = String::from_utf8_lossy(&output.stderr);
         Err(Error::new(ErrorKind::Other, format!("failed to import the image: {}", message.trim())))
+    }
+
+    /// Writes unpacked layers to the disk. containerd syncs only its record of a layer, so after a power loss it would use empty
+    /// files and never unpack them again.
+    pub(crate) async fn sync(&self) {
+        let mut command = self.sync_command();
+        command.kill_on_drop(true);
+        match tokio::time::timeout(SYNC_MAX, command.status()).await {
+            Ok(Ok(status)) if status.success() => {}
+            outcome => tracing::warn!(?outcome, "failed to sync the file system of images"),
+        }
+    }
+
+    /// A process, so that a slow disk occupies no thread for blocking work.
+    fn sync_command(&self) -> Command {
+        let mut command = Command::new("sync");
+        command.arg("-f").arg(self.socket.with_file_name("root"));
+        command
     }
 
     /// Creates and imports the image of sandboxes.

@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+use node_cri::Client;
 use node_cri::supervise::{Containerd, Settings, Tools};
 use std::path::Path;
 use std::process::Command;
+use tokio_util::sync::CancellationToken;
 
 fn tools() -> Option<Tools> {
     Tools::find().inspect_err(|missing| eprintln!("SKIPPED: {missing}")).ok()
@@ -37,4 +39,27 @@ fn empty_files_of_cni_are_removed() {
     Containerd::configure(folder.path(), tools, &Settings::default()).unwrap();
     assert!(!result.path().exists());
     assert_eq!(["lock", "10.0.0.2", "10.0.0.3"].map(|name| addresses.join(name).exists()), [true, false, true]);
+}
+
+#[tokio::test]
+async fn an_imported_image_survives_a_power_loss() {
+    let Some(tools) = tools() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    if !shell(folder.path(), "truncate -s 64M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk") {
+        return eprintln!("SKIPPED: needs mkfs.ext4 and a loop device");
+    }
+    let containerd = Containerd::configure(&folder.path().join("disk"), tools, &Settings::default()).unwrap();
+    let (client, stop) = (Client::connect(&containerd.socket()), CancellationToken::new());
+    let import = async {
+        let ready = containerd.ready(&client).await;
+        stop.cancel();
+        ready
+    };
+    let (ready, ()) = tokio::join!(import, containerd.clone().run(stop.clone()));
+    // The copy has only the data that has reached the disk.
+    assert!(shell(folder.path(), "cp image copy; umount --lazy disk; mount -o loop copy disk"));
+    let is_kept = shell(folder.path(), "test -s disk/root/*/snapshots/1/fs/bin/busybox");
+    assert!(shell(folder.path(), "umount --lazy disk"));
+    ready.unwrap();
+    assert!(is_kept);
 }
