@@ -144,7 +144,9 @@ impl Provisioner {
         let path = path.to_owned();
         let made = tokio::task::spawn_blocking(move || {
             fs::DirBuilder::new().recursive(true).mode(ROOT_MODE).create(root)?;
-            make_folder(&path, VOLUME_MODE, None)
+            make_folder(&path, VOLUME_MODE, None)?;
+            // Nothing creates the folder again once the volume object exists. `root` may be new too, so its parent is included.
+            path.ancestors().take(3).try_for_each(|folder| fs::File::open(folder)?.sync_all())
         });
         made.await.map_err(io::Error::other)?
     }
@@ -218,18 +220,22 @@ mod tests {
     /// Provisions a volume for a claim of the class `c`. Returns the result, and whether the folder exists afterwards.
     async fn provision(client: Client) -> (Result<Next, kube::Error>, bool) {
         let root = tempfile::tempdir().unwrap();
+        provision_in(root.path(), client).await
+    }
+
+    async fn provision_in(root: &Path, client: Client) -> (Result<Next, kube::Error>, bool) {
         let provisioner = Provisioner {
             client,
             claims: Informer::detached(),
             volumes: Informer::detached(),
             recorder: Recorder::disconnected(NAME),
-            nodes: Nodes::from([("n1".to_owned(), Some(root.path().to_owned()))]),
+            nodes: Nodes::from([("n1".to_owned(), Some(root.to_owned()))]),
         };
         let annotations = json!({PROVISIONER[0]: NAME, SELECTED_NODE: "n1"});
         let claim = json!({"metadata": {"name": "data", "namespace": "a", "uid": "u1", "annotations": annotations},
             "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
         let outcome = provisioner.provision(&serde_json::from_value(claim).unwrap()).await;
-        (outcome, root.path().join("pvc-u1").exists())
+        (outcome, root.join("pvc-u1").exists())
     }
 
     #[tokio::test]
@@ -336,5 +342,24 @@ mod tests {
         remove("pvc-1", at("pvc-1")).await.unwrap();
         remove("pvc-1", at("pvc-1")).await.unwrap();
         assert_eq!([at("pvc-1"), at("pvc-2"), at("other")].map(|path| path.exists()), [false, true, true]);
+    }
+
+    #[tokio::test]
+    async fn the_folder_of_a_new_volume_survives_a_power_loss() {
+        let root = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status().unwrap().success()
+        };
+        if !shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk") {
+            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
+        }
+        let server = Server::with([(CLASS, json!({"metadata": {"name": "c"}, "provisioner": NAME}))]);
+        let storage = root.path().join("disk/storage");
+        let (outcome, _) = provision_in(&storage, server.client()).await;
+        // The copy has only the data that has reached the disk.
+        assert!(shell("cp image copy; umount --lazy disk; mount -o loop copy disk"));
+        let is_kept = storage.join("pvc-u1").exists();
+        assert!(shell("umount --lazy disk"));
+        assert_eq!((outcome.unwrap(), is_kept), (Next::Wait, true));
     }
 }
