@@ -55,6 +55,7 @@ impl Call<'_> {
                 let applied = |live: Option<&Value>| -> Result<Value, Status> {
                     let Some(form) = self.form else { return kind.apply(&cx, live, &config, force) };
                     let mut object = kind.apply(&cx, live, &form.configure(&config, live, kind), force)?;
+                    form.unprune(&mut object, &config, live);
                     self.check_form(&mut object, live)?;
                     Ok(object)
                 };

@@ -32,6 +32,9 @@ pub enum Conversion {
         /// Converts an applied configuration, which has only some of the fields. The second argument is the stored object, if it
         /// exists.
         configure: fn(&mut Value, Option<&Value>),
+        /// Adds back values that an apply has removed only because they are stored in one field with a value that is no longer
+        /// applied. The configuration is not converted.
+        unprune: fn(applied: &mut Value, config: &Value, live: &Value),
         /// Undoes changes that come only from `show` and `store`, so that an update does not own them. The second argument is the
         /// stored object.
         restore: fn(&mut Value, &Value),
@@ -88,6 +91,15 @@ impl Form {
         }
         meta::set_gvk(&mut config, &stored.api_version, &stored.info.kind);
         config
+    }
+
+    /// Adds back values of the stored object that an apply of the served kind must not remove.
+    pub fn unprune(&self, applied: &mut Value, config: &Value, live: Option<&Value>) {
+        if let Conversion::Functions { unprune, .. } = self.conversion
+            && let Some(live) = live
+        {
+            unprune(applied, config, live);
+        }
     }
 
     /// Converts a stored object to the served kind.

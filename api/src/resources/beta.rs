@@ -52,6 +52,7 @@ const WITH_KEY: Conversion = Conversion::Functions {
     store: drop_key,
     show: |_| {},
     configure: |config, _| drop_key(config),
+    unprune: |_, _, _| {},
     restore: |_, _| {},
     names: &[],
 };
@@ -61,6 +62,7 @@ const FLAT_REQUESTS: Conversion = Conversion::Functions {
     store: nest_requests,
     show: |object| flatten(requests(object), "exactly"),
     configure: |config, _| nest_requests(config),
+    unprune: |_, _, _| {},
     restore: |_, _| {},
     names: &[],
 };
@@ -70,6 +72,7 @@ const BASIC_DEVICES: Conversion = Conversion::Functions {
     store: |object| flatten(devices(object), "basic"),
     show: |object| nest(devices(object), "basic"),
     configure: |config, _| flatten(devices(config), "basic"),
+    unprune: |_, _, _| {},
     restore: |_, _| {},
     names: &[],
 };

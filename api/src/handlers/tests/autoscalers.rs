@@ -115,6 +115,28 @@ async fn both_versions_can_be_applied() {
 }
 
 #[tokio::test]
+async fn an_apply_of_v1_that_drops_the_cpu_target_keeps_other_metrics() {
+    let server = Server::start().await;
+    let (old, new) = (format!("{V1}/web"), format!("{V2}/web"));
+    let target = json!({"type": "Utilization", "averageUtilization": 80});
+    let metric = |name: &str| json!({"type": "Resource", "resource": {"name": name, "target": target}});
+    let with_cpu = autoscaler("v1", json!({"targetCPUUtilizationPercentage": 70}));
+    let without_cpu = autoscaler("v1", json!({}));
+    let mut without_any = without_cpu.clone();
+    without_any["metadata"]["annotations"] = json!({ METRICS: "[]" });
+    server.apply(&old, "fieldManager=one", &with_cpu).await.expect(201);
+    // An autoscaler without metrics gets the default target for CPU.
+    for (patched, config, left) in
+        [("memory", &without_cpu, "memory"), ("cpu", &without_cpu, "cpu"), ("memory", &without_any, "cpu")]
+    {
+        server.patch(&new, "merge-patch", &json!({"spec": {"metrics": [metric(patched)]}})).await.expect(200);
+        server.apply(&old, "fieldManager=one&force=true", &with_cpu).await.expect(200);
+        server.apply(&old, "fieldManager=one", config).await.expect(200);
+        assert_eq!(server.get(&new).await.expect(200)["spec"]["metrics"], json!([metric(left)]), "{patched}: {config}");
+    }
+}
+
+#[tokio::test]
 async fn an_empty_list_of_scaling_policies_is_rejected() {
     let server = Server::start().await;
     let with = |policies: Value| autoscaler("v2", json!({"behavior": {"scaleDown": {"policies": policies}}}));

@@ -38,6 +38,7 @@ static FORM: Form = Form {
         store,
         show,
         configure,
+        unprune,
         restore,
         names: &[
             ("spec.targetCPUUtilizationPercentage", "spec.metrics"),
@@ -146,14 +147,30 @@ fn configure(config: &mut Value, live: Option<&Value>) {
     }
 }
 
+/// Keeps the other metrics if an apply has removed the target for CPU, whose owner owns the whole list.
+fn unprune(applied: &mut Value, config: &Value, live: &Value) {
+    let Some(spec) = existing_mut(applied, "spec") else { return };
+    if has(spec, "metrics") || has(&config["metadata"]["annotations"], METRICS) {
+        return;
+    }
+    let (cpu, others) = split_metrics(live);
+    if !cpu.is_empty() && !others.is_empty() {
+        set(spec, "metrics", others.into_iter().cloned().collect::<Value>());
+    }
+}
+
 /// Restores the order of unchanged metrics, because the conversion moves the target for CPU to the end.
 fn restore(new: &mut Value, old: &Value) {
     let Some(spec) = existing_mut(new, "spec") else { return };
-    let (cpu, others): (Vec<&Value>, Vec<&Value>) =
-        list(&old["spec"], "metrics").iter().partition(|metric| cpu_percent(metric, "target").is_some());
+    let (cpu, others) = split_metrics(old);
     if others.into_iter().chain(cpu).eq(list(spec, "metrics")) {
         keep(spec, &old["spec"], "metrics");
     }
+}
+
+/// The targets for CPU of a stored object, and its other metrics.
+fn split_metrics(object: &Value) -> (Vec<&Value>, Vec<&Value>) {
+    list(&object["spec"], "metrics").iter().partition(|metric| cpu_percent(metric, "target").is_some())
 }
 
 /// The value of a field of v2 without unknown fields, or `None` if it has another type or is empty.
