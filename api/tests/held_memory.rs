@@ -133,6 +133,7 @@ async fn waiting_requests_keep_little_memory() {
     assert_eq!(server.send(Method::POST, accounts, JSON, &account).await, 201);
     pods_that_grow_before_their_validation(&server).await;
     logs_of_a_silent_node(&server).await;
+    second_write_of_a_forced_deletion(&server).await;
 
     server.create_pod("gated").await;
     let path = format!("{PODS}/gated");
@@ -188,6 +189,26 @@ async fn pods_that_grow_before_their_validation(server: &Server) {
         }
     }
     assert!(exceeded.is_empty(), "{exceeded:?}");
+}
+
+/// Delays the removal of a pod that the same request has marked.
+async fn second_write_of_a_forced_deletion(server: &Server) {
+    server.create_pod("gated-removal").await;
+    let (path, now) = (format!("{PODS}/gated-removal"), json!({"gracePeriodSeconds": 0}));
+    server.store.set_open(false);
+    let mut request = Box::pin(server.send(Method::DELETE, &path, JSON, &now));
+    while server.store.waiting() == 0 {
+        let polled = futures::poll!(&mut request);
+        assert!(polled.is_pending(), "the deletion has ended: {polled:?}");
+        tokio::task::yield_now().await;
+    }
+    // The first write has grown the store, so measure the memory that cancelling releases.
+    let before = ALLOCATOR.current_usage();
+    drop(request);
+    let held = before.saturating_sub(ALLOCATOR.current_usage());
+    assert_eq!(server.store.waiting(), 0, "the write is cancelled");
+    assert!(held < POD_BYTES, "a deletion that has marked the pod keeps {held} bytes");
+    server.store.set_open(true);
 }
 
 /// Requests logs from a node that accepts connections and then sends nothing.

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use store_client::{MemoryStore, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
+use store_types::etcdserverpb::request_op::Request;
 use tokio::sync::watch;
 
 pub(crate) struct Gate {
@@ -38,9 +39,11 @@ impl Gate {
         self.reads.load(Ordering::SeqCst)
     }
 
-    /// Waits until the gate is open if the transaction is for an object named `gated`.
+    /// Waits until the gate is open if the transaction is for an object named `gated`, or removes one named `gated-removal`.
     async fn pass(&self, txn: &pb::TxnRequest) {
-        if txn.compare.iter().any(|one| one.key.ends_with(b"/gated")) {
+        let is_for = |suffix: &[u8]| txn.compare.iter().any(|one| one.key.ends_with(suffix));
+        let removes = txn.success.iter().any(|one| matches!(one.request, Some(Request::RequestDeleteRange(_))));
+        if is_for(b"/gated") || (removes && is_for(b"/gated-removal")) {
             let _ = self.is_open.subscribe().wait_for(|is_open| *is_open).await;
         }
     }
