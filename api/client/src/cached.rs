@@ -4,6 +4,7 @@
 //! The exception is a ResourceClaim that [`unpack_claim`] has restored.
 
 mod in_place;
+mod metadata;
 mod packed;
 mod pod_addresses;
 mod pod_fields;
@@ -33,10 +34,8 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
-use kube::api::{DynamicObject, WatchEvent};
-use kube::core::PartialObjectMeta;
+use kube::api::WatchEvent;
 use pod_fields::PartialPod;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
@@ -245,23 +244,6 @@ fn exit_of(status: ContainerStatus) -> ContainerStatus {
         terminated.map(|terminated| ContainerState { terminated: Some(terminated), ..ContainerState::default() });
     let (name, restart_count) = (status.name, status.restart_count);
     ContainerStatus { name, restart_count, state, ..ContainerStatus::default() }
-}
-
-/// Objects of which only the metadata is read, to find their owners.
-impl Cached for PartialObjectMeta<DynamicObject> {
-    fn trim(&mut self) {
-        let whole = std::mem::take(&mut self.metadata);
-        self.metadata = ObjectMeta {
-            name: whole.name,
-            namespace: whole.namespace,
-            uid: whole.uid,
-            resource_version: whole.resource_version,
-            deletion_timestamp: whole.deletion_timestamp,
-            finalizers: whole.finalizers,
-            owner_references: whole.owner_references,
-            ..ObjectMeta::default()
-        };
-    }
 }
 
 #[cfg(test)]
