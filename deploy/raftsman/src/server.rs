@@ -167,8 +167,14 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     let services = member::socket::Services { admission, authorities: authorities.clone() };
     member::socket::serve(&config.data_dir, member.members(), member.overview(), Some(services), &stages.store);
     let reported_api = status::serve(config, Some(member.overview()), &stages.api);
-    let keys = Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?;
-    let api = start_api(config, &pki, &certificates, keys, member.client(), stages).await?;
+    let start = Box::pin(async {
+        let keys = Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?;
+        start_api(config, &pki, &certificates, keys, member.client(), stages).await
+    });
+    let api = tokio::select! {
+        started = start => started?,
+        never = certificates::renew_during_start(&pki) => match never {},
+    };
     // Backups find the encryption keys through this file, so it changes when the API server begins to write with them.
     save_settings()?;
     // The first and only time.

@@ -11,6 +11,7 @@ use api::config::KubeletClient;
 use api::http::TlsMaterial;
 use api::server::Handle;
 use daemon::{OnError, Supervisor, TaskKind};
+use std::convert::Infallible;
 use std::time::Duration;
 use store::Members;
 use tokio::sync::watch;
@@ -206,6 +207,18 @@ impl Certificates {
     }
 }
 
+/// Renews the files while the server waits for a quorum. After a correction of the clock, it may need a new certificate to get one.
+/// The store reads the files for each connection.
+pub(super) async fn renew_during_start(pki: &Pki) -> Infallible {
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        let pki = pki.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || pki.renew_due()).await {
+            tracing::warn!("failed to renew certificates: {error:#}");
+        }
+    }
+}
+
 /// Confirms a phase. In the last phase, first removes the old CA from the ConfigMap of extension API servers. The periodic sync is not
 /// enough: after a restart, it cannot distinguish the old CA from that of another server.
 async fn complete_phase(api: &Handle, authorities: &Authorities, state: State) -> Result<()> {
@@ -362,5 +375,15 @@ mod tests {
             assert!(certificates.used.front_proxy == pki.front_proxy()?, "{broken}");
         }
         stages.shut_down(&api, &member).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn certificates_are_renewed_while_a_server_waits_for_a_quorum() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let pki = Pki::create(folder.path()).expect("keys");
+        pki.renew(&["admin".to_owned()], Some(Duration::ZERO)).expect("renewed");
+        let expired = pki.pair("admin").expect("a pair").certificate;
+        let _ = tokio::time::timeout(REFRESH_INTERVAL * 3 / 2, renew_during_start(&pki)).await;
+        assert_ne!(pki.pair("admin").expect("a pair").certificate, expired);
     }
 }
