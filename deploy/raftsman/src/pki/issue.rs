@@ -2,7 +2,7 @@
 
 use super::Pair;
 use super::read::Facts;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
@@ -17,6 +17,8 @@ pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * D
 pub(super) const LEAF_LIFETIME: Duration = Duration::from_secs(365 * DAY.as_secs());
 /// Clocks of one cluster may differ by this much.
 pub(super) const CLOCK_SKEW: Duration = Duration::from_secs(300);
+/// The start of 2020, since the epoch. A clock with an earlier time has not been set.
+const CLOCK_MIN: Duration = Duration::from_secs(1_577_836_800);
 
 /// Purpose of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,19 +65,25 @@ pub(super) fn authority(common_name: &str, lifetime: Duration) -> Result<Pair> {
 
 /// A new self-signed certificate for the key of an authority.
 pub(super) fn self_signed(common_name: &str, lifetime: Duration, key: &str) -> Result<String> {
-    Ok(authority_params(common_name, lifetime).self_signed(&KeyPair::from_pem(key)?)?.pem())
+    self_signed_at(common_name, lifetime, key, SystemTime::now())
+}
+
+fn self_signed_at(common_name: &str, lifetime: Duration, key: &str, now: SystemTime) -> Result<String> {
+    // The authority could expire as soon as the clock is set, and servers do not replace it.
+    ensure!(now >= SystemTime::UNIX_EPOCH + CLOCK_MIN, "cannot create a CA: the clock of this machine is not set");
+    Ok(authority_params(common_name, lifetime, now).self_signed(&KeyPair::from_pem(key)?)?.pem())
 }
 
 /// A certificate for an authority, signed by the one that it replaces. With it, clients that only know the old one also accept
 /// certificates of the new one.
 pub(super) fn cross_signed(common_name: &str, lifetime: Duration, key: &str, signer: &Pair) -> Result<String> {
-    let mut params = authority_params(common_name, lifetime);
+    let mut params = authority_params(common_name, lifetime, SystemTime::now());
     params.use_authority_key_identifier_extension = true;
     Ok(params.signed_by(&KeyPair::from_pem(key)?, &issuer(signer)?)?.pem())
 }
 
-fn authority_params(common_name: &str, lifetime: Duration) -> CertificateParams {
-    let mut params = base(common_name, None, lifetime);
+fn authority_params(common_name: &str, lifetime: Duration, now: SystemTime) -> CertificateParams {
+    let mut params = base(common_name, None, lifetime, now);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
     params
@@ -83,7 +91,7 @@ fn authority_params(common_name: &str, lifetime: Duration) -> CertificateParams 
 
 /// A new leaf, signed by `signer`.
 pub(super) fn leaf(signer: &Pair, leaf: &Leaf, lifetime: Duration) -> Result<Pair> {
-    let mut params = base(&leaf.common_name, leaf.organisation.as_deref(), lifetime);
+    let mut params = base(&leaf.common_name, leaf.organisation.as_deref(), lifetime, SystemTime::now());
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -117,7 +125,7 @@ fn issuer(signer: &Pair) -> Result<Issuer<'static, KeyPair>> {
     Ok(Issuer::from_ca_cert_pem(&signer.certificate, KeyPair::from_pem(&signer.key)?)?)
 }
 
-fn base(common_name: &str, organisation: Option<&str>, lifetime: Duration) -> CertificateParams {
+fn base(common_name: &str, organisation: Option<&str>, lifetime: Duration, now: SystemTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, common_name);
@@ -125,10 +133,21 @@ fn base(common_name: &str, organisation: Option<&str>, lifetime: Duration) -> Ce
         subject.push(DnType::OrganizationName, organisation);
     }
     params.distinguished_name = subject;
-    let now = SystemTime::now();
     let epoch = date_time_ymd(1970, 1, 1);
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     params.not_before = epoch + since_epoch(now - CLOCK_SKEW);
     params.not_after = epoch + since_epoch(now + lifetime);
     params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_authority_is_created_before_the_clock_is_set() {
+        let key = signing_key().unwrap();
+        let error = self_signed_at("ca", AUTHORITY_LIFETIME, &key, SystemTime::UNIX_EPOCH + DAY).unwrap_err();
+        assert!(error.to_string().contains("clock"), "{error}");
+    }
 }
