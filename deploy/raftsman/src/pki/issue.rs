@@ -150,4 +150,22 @@ mod tests {
         let error = self_signed_at("ca", AUTHORITY_LIFETIME, &key, SystemTime::UNIX_EPOCH + DAY).unwrap_err();
         assert!(error.to_string().contains("clock"), "{error}");
     }
+
+    #[test]
+    fn a_certificate_from_the_future_is_renewed_if_its_authority_is_valid() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = crate::pki::Pki::create(folder.path()).unwrap();
+        let (ca, next_year) = (pki.signer("ca").unwrap(), SystemTime::now() + LEAF_LIFETIME);
+        let key = KeyPair::from_pem(&pki.pair("admin").unwrap().key).unwrap();
+        let params = base("admin", None, LEAF_LIFETIME, next_year);
+        let future = params.signed_by(&key, &issuer(&ca).unwrap()).unwrap().pem();
+        std::fs::write(pki.certificate_file("admin"), &future).unwrap();
+        let future_ca = self_signed_at("raftsman-ca", AUTHORITY_LIFETIME, &ca.key, next_year).unwrap();
+        for (authority, is_kept) in [(future_ca, true), (ca.certificate, false)] {
+            std::fs::write(pki.certificate_file("ca"), authority).unwrap();
+            pki.renew_due().unwrap();
+            assert_eq!(pki.pair("admin").unwrap().certificate == future, is_kept);
+        }
+        assert!(pki.accepts("ca", "admin"));
+    }
 }

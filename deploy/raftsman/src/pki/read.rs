@@ -69,6 +69,11 @@ impl Facts {
         Duration::from_secs(u64::try_from(self.not_after).unwrap_or_default()).saturating_sub(now)
     }
 
+    /// True if its validity has begun.
+    pub(super) fn has_begun(&self) -> bool {
+        self.not_before <= jiff::Timestamp::now().as_second()
+    }
+
     /// True if a third of its lifetime is left: servers renew it then.
     pub(crate) fn is_due(&self) -> bool {
         self.remaining() <= self.lifetime() / 3

@@ -98,6 +98,8 @@ impl Pki {
         // Earlier releases gave this group to `kubelet-client`.
         let is_admin = facts.organisation.as_deref() == Some("system:masters");
         Ok(signed_by == authority
+            // A leaf from the future is replaced, unless the clock is so early that a new one would be rejected, too.
+            && (facts.has_begun() || !signer.has_begun())
             && (!is_admin || facts.organisation == wanted.organisation)
             && facts.issuer == signer.subject
             && read::split(pem).into_iter().skip(1).collect::<String>() == chain)
