@@ -50,12 +50,17 @@ pub(crate) fn start(config: &Config, backups: Backups, supervisor: &Supervisor) 
     supervisor.spawn(REGULAR, async move {
         let mut delay = FIRST_DELAY.min(settings.interval);
         loop {
-            if let Some((newest, _)) = files.list().unwrap_or_default().last() {
+            if let Some(newest) = files.newest(Timestamp::now()) {
                 metrics.succeeded.set(newest.as_second());
-                delay = delay.max(until_due(*newest, Timestamp::now(), settings.interval));
             }
             if token.run_until_cancelled(tokio::time::sleep(delay)).await.is_none() {
                 return Ok::<(), Infallible>(());
+            }
+            // Checked after the delay, because the clock is often set shortly after a boot.
+            let now = Timestamp::now();
+            delay = files.newest(now).map_or(Duration::ZERO, |newest| until_due(newest, now, settings.interval));
+            if !delay.is_zero() {
+                continue;
             }
             delay = match token.run_until_cancelled(files.add(&settings, &data_dir, &backups)).await {
                 None => return Ok(()),
@@ -94,6 +99,11 @@ impl Files {
         }
         found.sort();
         Ok(found)
+    }
+
+    /// Time of the last backup. Those from the future do not count, because their age is unknown.
+    fn newest(&self, now: Timestamp) -> Option<Timestamp> {
+        self.list().ok()?.into_iter().map(|(time, _)| time).rfind(|time| *time <= now)
     }
 
     fn name(&self, time: Timestamp) -> String {
@@ -319,5 +329,16 @@ mod tests {
         }
         let limits = store::config::DiskLimits::SERVER;
         assert!(*RESERVE_BYTES.start() > limits.free_bytes_min + limits.reserve_bytes);
+    }
+
+    #[test]
+    fn a_backup_from_the_future_is_not_the_last_success() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = Files { dir: folder.path().to_owned(), server: "a".to_owned() };
+        let [past, now, future] = ["2026-01-01T00:00:00Z", "2026-01-09T00:00:00Z", "2027-01-01T00:00:00Z"].map(time);
+        for (time, newest) in [(future, None), (past, Some(past)), (now, Some(now))] {
+            fs::write(folder.path().join(files.name(time)), "").unwrap();
+            assert_eq!(files.newest(now), newest);
+        }
     }
 }
