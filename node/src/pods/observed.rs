@@ -13,7 +13,7 @@ pub(super) const ROUND_ANNOTATION: &str = "raftsman.io/round";
 /// Sandboxes and containers of one pod, newest first.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// Newest first.
+    /// By attempt, newest first.
     pub sandboxes: Vec<SandboxStatus>,
     /// By attempt, newest first.
     pub containers: Vec<ContainerStatus>,
@@ -30,7 +30,7 @@ impl Observed {
     pub async fn read(runtime: &dyn Runtime, uid: &str) -> Result<Self, Error> {
         let mut sandboxes = runtime.list_pod_sandboxes(Some(uid)).await?;
         let mut containers = runtime.list_containers(Some(uid)).await?;
-        sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created_at, sandbox.attempt)));
+        sandboxes.sort_by_key(|sandbox| std::cmp::Reverse((sandbox.attempt, sandbox.created_at)));
         containers.sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
         Ok(Self { sandboxes, containers, round: None })
     }
@@ -135,4 +135,22 @@ pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)>
 /// The pod's UID; empty for an object that does not come from an API server.
 pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use node_cri::SandboxConfig;
+    use node_cri::fake::{FakeRuntime, Options};
+
+    #[tokio::test]
+    async fn the_sandbox_of_the_last_attempt_is_the_newest_regardless_of_the_clock() {
+        let runtime = FakeRuntime::new(Options::default());
+        for attempt in [1, 0] {
+            let config = SandboxConfig { uid: "u".to_owned(), attempt, ..SandboxConfig::default() };
+            runtime.run_pod_sandbox(&config).await.unwrap();
+        }
+        let observed = Observed::read(&runtime, "u").await.unwrap();
+        assert_eq!(observed.sandbox().unwrap().attempt, 1);
+    }
 }
