@@ -21,7 +21,19 @@ pub struct Tokens {
 #[derive(Debug)]
 struct CachedToken {
     token: String,
+    requested_at: Timestamp,
     renew_at: Timestamp,
+}
+
+impl CachedToken {
+    fn new(token: String, now: Timestamp, expires: Timestamp) -> Self {
+        Self { token, requested_at: now, renew_at: renew_at(now, expires) }
+    }
+
+    /// False if the token is due, or if the clock was set back, so that its age is unknown.
+    fn is_fresh(&self, now: Timestamp) -> bool {
+        (self.requested_at..self.renew_at).contains(&now)
+    }
 }
 
 impl Tokens {
@@ -38,13 +50,11 @@ impl Tokens {
         for (volume, projection) in wanted {
             let key = (volume.clone(), projection.path.clone());
             let now = Timestamp::now();
-            if self.cached.get(&key).is_some_and(|token| now < token.renew_at) {
+            if self.cached.get(&key).is_some_and(|token| token.is_fresh(now)) {
                 continue;
             }
             match request(client, pod, projection).await {
-                Ok((token, expires)) => {
-                    drop(self.cached.insert(key, CachedToken { token, renew_at: renew_at(now, expires) }))
-                }
+                Ok((token, expires)) => drop(self.cached.insert(key, CachedToken::new(token, now, expires))),
                 // The old token may still be valid, and the next sync tries again.
                 Err(error) if self.cached.contains_key(&key) => {
                     tracing::warn!(%error, "failed to renew a service account token; using the old one")
@@ -108,5 +118,15 @@ mod tests {
         let at = |hours: i64| renew_at(now, now.checked_add(hours.hours()).unwrap()).to_string();
         assert_eq!(at(1), "2026-01-01T00:48:00Z");
         assert_eq!(at(1000), "2026-01-02T00:00:00Z");
+    }
+
+    #[test]
+    fn a_token_is_renewed_after_the_clock_was_set_back() {
+        let at = |hours: i64| Timestamp::from_second(hours * 3600).unwrap();
+        assert!(CachedToken::new(String::new(), at(0), at(1)).is_fresh(at(0)));
+        // Only the clock of the node was ahead, or also that of the server.
+        for expires in [at(1), at(101)] {
+            assert!(!CachedToken::new(String::new(), at(100), expires).is_fresh(at(1)), "{expires}");
+        }
     }
 }
