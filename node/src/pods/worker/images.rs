@@ -52,7 +52,9 @@ impl Pulls {
     /// Returns the error of the last pull while it is too early for another one.
     fn backing_off(&self, image: &str, now: Timestamp) -> Option<&str> {
         let failed = self.failed.get(image)?;
-        (now.as_second() < failed.at.as_second() + failed.wait_seconds).then_some(failed.error.as_str())
+        // Negative if the clock was set back.
+        let waited = now.as_second() - failed.at.as_second();
+        (0..failed.wait_seconds).contains(&waited).then_some(failed.error.as_str())
     }
 
     fn failed(&mut self, image: &str, error: String, now: Timestamp) {
@@ -316,5 +318,12 @@ mod tests {
         pulls.forget_replaced(&serde_json::from_value::<Pod>(pod).unwrap());
         assert_eq!((pulls.failed.len(), pulls.verified.len()), (3, 3));
         assert!(!pulls.failed.contains_key("old") && !pulls.verified.contains_key("old"));
+    }
+
+    #[test]
+    fn a_failed_pull_is_repeated_after_the_clock_was_set_back() {
+        let mut pulls = Pulls::default();
+        pulls.failed("x", "expired".into(), Timestamp::from_second(86_400).unwrap());
+        assert_eq!(pulls.backing_off("x", Timestamp::UNIX_EPOCH), None);
     }
 }
