@@ -151,6 +151,8 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
         return Eviction::Never;
     }
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+    // A later time comes from a clock that was ahead.
+    let bound = bound_at(pod).min(seen);
     let mut soonest = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX) {
         // As in kube-controller-manager, only the first matching toleration counts.
@@ -159,7 +161,7 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
         };
         let Some(seconds) = toleration.toleration_seconds else { continue };
         // `kubectl taint` sets no time.
-        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(bound_at(pod));
+        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(bound);
         let left = (added.as_second() - now.as_second()).saturating_add(seconds.max(0)).max(0);
         soonest = Some(soonest.map_or(left, |soonest: i64| soonest.min(left)));
     }
@@ -360,5 +362,15 @@ mod tests {
         all.push(taint("b"));
         assert_eq!(eviction(&pod, &all[1..], now(), now()), Eviction::In(0));
         assert_eq!(eviction(&pod, &all, now(), now()), Eviction::Never);
+    }
+
+    #[test]
+    fn a_pod_that_was_bound_while_the_clock_was_ahead_is_evicted_in_time() {
+        let taint: Taint = crate::testing::typed(json!({"key": "x", "effect": "NoExecute", "timeAdded": NOW}));
+        let bound = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2027-01-01T00:00:00Z"});
+        let spec = json!({"tolerations": [{"operator": "Exists", "tolerationSeconds": 300}]});
+        let pod: Pod = crate::testing::typed(json!({"spec": spec, "status": {"conditions": [bound]}}));
+        let later = "2026-01-01T01:01:00Z".parse().unwrap();
+        assert_eq!(eviction(&pod, &[taint], now(), later), Eviction::In(240));
     }
 }
