@@ -103,7 +103,7 @@ impl Correlator {
 
     fn exceeds_rate(&mut self, subject: u64, now: Timestamp) -> bool {
         let budget = self.budgets.entry(subject).or_insert((BURST_EVENTS, now));
-        let refilled = now.duration_since(budget.1).as_secs_f64() / REFILL_SECONDS;
+        let refilled = now.duration_since(budget.1).as_secs_f64().max(0.0) / REFILL_SECONDS;
         *budget = ((budget.0 + refilled).min(BURST_EVENTS), now);
         if budget.0 < 1.0 {
             return true;
@@ -209,5 +209,12 @@ mod tests {
         assert_eq!(decide("0/1 nodes", 0), Decision::Create);
         assert_eq!(decide("0/2 nodes", 60), Decision::Repeat("0/1 nodes".to_owned(), 2));
         assert_eq!(decide("0/3 nodes", 500), Decision::Create, "a series ends after six minutes without an event");
+    }
+
+    #[test]
+    fn events_are_posted_after_the_clock_was_set_back() {
+        let mut correlator = Correlator::default();
+        assert_eq!(decide(&mut correlator, "x", 86_400).0, Decision::Create);
+        assert_eq!(decide(&mut correlator, "y", 0).0, Decision::Create);
     }
 }
