@@ -13,6 +13,8 @@ use std::num::NonZeroU32;
 
 /// Buckets of a limit without a `cacheSize`. A further one replaces the one that was unused for the longest time.
 const BUCKETS_DEFAULT: usize = 4096;
+/// Concurrent requests can be checked out of order by this much. A larger difference means that the clock was set back.
+const REORDER_SECONDS_MAX: i64 = 60;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,6 +80,9 @@ impl Limit {
             buckets.remove(&oldest);
         }
         let (used, tokens) = buckets.entry(key).or_insert((now, burst));
+        if used.duration_since(now).as_secs() > REORDER_SECONDS_MAX {
+            *used = now;
+        }
         let available =
             burst.min(*tokens + now.duration_since(*used).as_secs_f64().max(0.0) * f64::from(self.qps.get()));
         (*used, *tokens) = (now.max(*used), if available >= 1.0 { available - 1.0 } else { available });
@@ -97,5 +102,12 @@ mod tests {
         let events = [("a", 0), ("a", 0), ("a", 0), ("b", 0), ("a", 1), ("c", 1), ("a", 1)];
         let taken = events.map(|(key, second)| limit.take(key, Timestamp::from_second(second).unwrap()));
         assert_eq!((taken, limit.buckets.lock().len()), ([true, true, false, true, true, true, false], 2));
+    }
+
+    #[test]
+    fn a_bucket_is_refilled_after_the_clock_was_set_back() {
+        let limit: Limit = serde_json::from_value(json!({"type": "Server", "qps": 1, "burst": 1})).unwrap();
+        let taken = [86_400, 0, 1].map(|second| limit.take("", Timestamp::from_second(second).unwrap()));
+        assert_eq!(taken, [true, false, true]);
     }
 }
