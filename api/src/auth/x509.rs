@@ -1,7 +1,8 @@
 //! Authenticates clients by their certificate: the common name is the user, the organizations are the groups.
 //!
 //! The chain is verified against the client CA once per connection, and again after a change of the CA or the expiry of any
-//! of these certificates. A certificate that was not yet valid is verified again when its validity begins.
+//! of these certificates. A certificate that was not yet valid is verified again when its validity begins. A result from the
+//! future is discarded, because the clock was set back.
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
@@ -44,6 +45,7 @@ pub struct CachedIdentity {
 struct Verified {
     /// Generation of the client CA.
     generation: u64,
+    at: UnixTime,
     outcome: Result<Option<Identity>, X509Error>,
 }
 
@@ -87,17 +89,20 @@ impl Verifier {
         if peer.chain.is_empty() {
             return Ok(None);
         }
-        let now = UnixTime::now();
+        self.authenticate_chain(peer, UnixTime::now())
+    }
+
+    fn authenticate_chain(&self, peer: &Peer, now: UnixTime) -> Result<Option<Arc<UserInfo>>, X509Error> {
         let client_ca = self.0.read();
         let mut cached = peer.identity.verified.lock();
         let is_current = |verified: &Verified| match &verified.outcome {
             Ok(Some(identity)) if now.as_secs() > identity.not_after_seconds => false,
             Err(X509Error::NotYetValid { not_before_seconds }) if now.as_secs() >= *not_before_seconds => false,
-            _ => verified.generation == client_ca.generation,
+            _ => verified.generation == client_ca.generation && verified.at.as_secs() <= now.as_secs(),
         };
         let verified = match cached.take().filter(is_current) {
             Some(verified) => verified,
-            None => Verified { generation: client_ca.generation, outcome: client_ca.verify(&peer.chain, now) },
+            None => Verified { generation: client_ca.generation, at: now, outcome: client_ca.verify(&peer.chain, now) },
         };
         match &cached.insert(verified).outcome {
             Ok(None) => Ok(None),
@@ -267,7 +272,7 @@ mod tests {
             let (verifier, peer) = (Verifier::new(&trusted).expect("a CA"), Peer::new(jane.address, chain));
             let outcome = verifier.0.read().verify(&peer.chain, in_2020);
             assert!(outcome.is_ok(), "{outcome:?}");
-            *peer.identity.verified.lock() = Some(Verified { generation: 0, outcome });
+            *peer.identity.verified.lock() = Some(Verified { generation: 0, at: in_2020, outcome });
             assert!(verifier.authenticate(&peer).is_err());
             assert!(
                 verifier.authenticate(&client(&root, "joe", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100)).is_ok()
@@ -283,7 +288,7 @@ mod tests {
         let in_2017 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_500_000_000));
         let outcome = verifier.0.read().verify(&peer.chain, in_2017);
         assert!(outcome.is_err(), "{outcome:?}");
-        *peer.identity.verified.lock() = Some(Verified { generation: 0, outcome });
+        *peer.identity.verified.lock() = Some(Verified { generation: 0, at: in_2017, outcome });
         assert_eq!(verifier.authenticate(&peer).expect("valid now").expect("has a name").name, "jane");
     }
 
@@ -361,5 +366,15 @@ mod tests {
     fn a_root_is_not_trusted_before_its_validity_begins() {
         let root = custom_ca("root", None, |params| params.not_before = rcgen::date_time_ymd(2100, 1, 1));
         assert_eq!(verify_chain(&root, &root, &[]), Err(X509Error::NotYetValid { not_before_seconds: 4_102_444_800 }));
+    }
+
+    #[test]
+    fn an_open_connection_is_accepted_again_after_the_clock_was_set_back() {
+        let ca = ca();
+        let verifier = Verifier::new(std::slice::from_ref(&ca.der)).expect("a CA");
+        let peer = client(&ca, "jane", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+        let in_2128 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(5_000_000_000));
+        assert!(verifier.authenticate_chain(&peer, in_2128).is_err());
+        assert_eq!(verifier.authenticate(&peer).expect("valid now").expect("has a name").name, "jane");
     }
 }
