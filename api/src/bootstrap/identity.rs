@@ -76,7 +76,7 @@ pub(super) async fn renew(bootstrap: &Bootstrap<'_>, identity: &Identity) -> Res
     bootstrap.registry.update(kind, &cx, &identity.lease, Part::Main, change).await.map(drop)
 }
 
-/// The addresses of the servers that have just renewed their Leases.
+/// The addresses of the servers that have just renewed their Leases. A time far in the future does not count.
 pub(super) async fn running(bootstrap: &Bootstrap<'_>) -> Result<Vec<IpAddr>, Status> {
     let kind = bootstrap.kind("coordination.k8s.io", "leases")?;
     let options = ListOptions { namespace: Some(NAMESPACE.to_owned()), ..ListOptions::default() };
@@ -84,7 +84,7 @@ pub(super) async fn running(bootstrap: &Bootstrap<'_>) -> Result<Vec<IpAddr>, St
     let address = |lease: Value| {
         let renewed: Timestamp = lease["spec"]["renewTime"].as_str()?.parse().ok()?;
         let address: SocketAddr = lease["metadata"]["annotations"][PEER_ADDRESS].as_str()?.parse().ok()?;
-        (Timestamp::now().duration_since(renewed).as_secs() < RUNNING_SECONDS).then_some(address.ip())
+        (Timestamp::now().duration_since(renewed).as_secs().abs() < RUNNING_SECONDS).then_some(address.ip())
     };
     Ok(leases.items.iter().filter_map(|stored| address(stored.decode().ok()?)).collect())
 }

@@ -80,3 +80,15 @@ async fn a_server_starts_with_a_full_store_and_writes_new_defaults_later() {
         assert!(bootstrap.find(kind, "", name).await.unwrap().is_some(), "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_lease_from_the_future_does_not_prove_that_its_server_is_running() {
+    let (_store, registry) = cluster().await;
+    let bootstrap = Bootstrap { registry: &registry, user: server() };
+    let lease = serde_json::json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1",
+        "metadata": {"name": "crashed", "namespace": "kube-system",
+            "annotations": {"kubernetes.io/peer-advertise-address": "192.0.2.1:6443"}},
+        "spec": {"renewTime": "2200-01-01T00:00:00.000000Z"}});
+    bootstrap.create(bootstrap.kind("coordination.k8s.io", "leases").unwrap(), lease).await.unwrap();
+    assert!(identity::running(&bootstrap).await.unwrap().is_empty());
+}
