@@ -13,8 +13,13 @@ use kube::client::{Body, ConfigExt, RustlsTlsError};
 use kube::{Client, Config};
 use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
+use std::time::Duration;
 use tower::retry::RetryLayer;
 use tower::{ServiceBuilder, ServiceExt};
+
+/// Silence after which TCP checks that the server still has the connection. HTTP/1.1 has no pings.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A client that trusts the CAs of the configuration, or those of the machine if it has none.
 /// A proxy is an error, because kube is built without support for proxies.
@@ -46,14 +51,13 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
 
     let name = config.tls_server_name.clone().map(ServerName::try_from).transpose();
     let name = name.map_err(RustlsTlsError::InvalidServerName).map_err(kube::Error::RustlsTls)?;
+    let tcp = tcp_connector(&config);
     let mut connector = TimeoutConnector::new(tower::service_fn(move |uri: http::Uri| {
         let mut https = HttpsConnectorBuilder::new().with_tls_config(limit_tickets(&tls)).https_or_http();
         if let Some(name) = name.clone() {
             https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
         }
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        https.enable_http1().wrap_connector(tcp).oneshot(uri)
+        https.enable_http1().wrap_connector(tcp.clone()).oneshot(uri)
     }));
     connector.set_connect_timeout(config.connect_timeout);
     connector.set_read_timeout(config.read_timeout);
@@ -68,6 +72,16 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
         .map_err(explain::<legacy::Error>)
         .service(connections);
     Ok(Client::new(service, config.default_namespace))
+}
+
+/// Its connections end when the machine of the server has acknowledged neither data nor keepalive probes for `write_timeout`.
+pub(crate) fn tcp_connector(config: &Config) -> HttpConnector {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_keepalive(Some(KEEPALIVE_IDLE));
+    tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+    tcp.set_tcp_user_timeout(config.write_timeout);
+    tcp
 }
 
 #[cfg(test)]

@@ -18,6 +18,11 @@ use tower::BoxError;
 /// A name in the certificate of every API server, at whichever address it is reached.
 pub(super) const SERVER_NAME: &str = "kubernetes.default.svc";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection ends after this time without an acknowledgement. The probes of the server do not notice dead connections if its
+/// address or name already leads to another machine.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for tunnels. It is longer because it also expires while a user reads no output, for example in a pager.
+const TUNNEL_WRITE_TIMEOUT: Duration = Duration::from_secs(295);
 const ABANDONED: &str = "the API server does not respond; connecting again";
 
 /// The agent's connections to the API servers. Clones share them.
@@ -38,6 +43,7 @@ struct State {
 impl Link {
     pub(super) fn new(mut given: Config) -> Self {
         given.connect_timeout = Some(CONNECT_TIMEOUT);
+        given.write_timeout = Some(WRITE_TIMEOUT);
         given.default_retry = false;
         given.headers.push((USER_AGENT, HeaderValue::from_static("kubelet")));
         let (server, abandoned) = (given.cluster_url.clone(), CancellationToken::new());
@@ -76,6 +82,13 @@ impl Link {
         self.0.lock().client(server.clone(), identity)
     }
 
+    /// A client for opening one tunnel.
+    pub(super) fn tunnel_client(&self, server: &Uri) -> kube::Result<Client> {
+        let mut config = self.0.lock().config(server.clone(), Identity::Machine);
+        config.write_timeout = Some(TUNNEL_WRITE_TIMEOUT);
+        crate::https::client(config)
+    }
+
     pub(super) fn server(&self) -> Uri {
         self.0.lock().server.clone()
     }
@@ -112,6 +125,12 @@ impl State {
         if let Some(client) = self.clients.get(&key) {
             return Ok(client.clone());
         }
+        let client = crate::https::client(self.config(server, identity))?;
+        self.clients.insert(key, client.clone());
+        Ok(client)
+    }
+
+    fn config(&self, server: Uri, identity: Identity) -> Config {
         let mut config = self.given.clone();
         if server != config.cluster_url {
             (config.cluster_url, config.tls_server_name) = (server, Some(SERVER_NAME.to_owned()));
@@ -119,8 +138,24 @@ impl State {
         if let Some(certificate) = self.certificates.get(&identity) {
             config.auth_info = certificate.clone();
         }
-        let client = crate::https::client(config)?;
-        self.clients.insert(key, client.clone());
-        Ok(client)
+        config
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::net::sockopt;
+    use tower::ServiceExt;
+
+    #[tokio::test]
+    async fn the_kernel_ends_connections_to_a_vanished_server() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let link = Link::new(Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap()));
+        let connector = crate::https::tcp_connector(&link.0.lock().given);
+        let socket = connector.oneshot(link.server()).await.unwrap().into_inner();
+        assert!(sockopt::socket_keepalive(&socket).unwrap());
+        assert!(sockopt::tcp_keepidle(&socket).unwrap() < Duration::from_secs(20));
+        assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), 20_000);
     }
 }

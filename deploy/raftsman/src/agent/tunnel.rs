@@ -1,7 +1,6 @@
 //! Keeps a spare connection to each server, through which it reaches this node and its pods. [`api::tunnels`] has the protocol.
 
 use super::link::Link;
-use super::request::Identity;
 use super::{RETRY_INTERVAL, in_time};
 use anyhow::{Result, ensure};
 use api::tunnels::{DIAL_TIMEOUT, KUBELET, PATH, PROTOCOL, read_line, write_line};
@@ -81,7 +80,7 @@ impl Connections {
 async fn next_target(link: &Link, server: &Uri, kubelet: SocketAddr) -> Result<(Io, SocketAddr)> {
     let request = Request::get(PATH).header(CONNECTION, "Upgrade").header(UPGRADE, PROTOCOL).body(Body::empty())?;
     let upgraded = in_time(async {
-        let response = link.client_of(server, Identity::Machine)?.send(request).await?;
+        let response = link.tunnel_client(server)?.send(request).await?;
         ensure!(response.status() == StatusCode::SWITCHING_PROTOCOLS, "the response is {}", response.status());
         Ok(hyper::upgrade::on(response).await?)
     });
