@@ -31,15 +31,16 @@ impl Renewal {
 
     /// Renews the Lease now and, after `first_delay`, periodically until the future is dropped.
     pub(super) async fn run(self, first_delay: Duration) {
-        self.renew_in_time().await;
+        let mut pause = self.renew_in_time().await;
         tokio::time::sleep(first_delay).await;
         loop {
-            tokio::time::sleep(PERIOD).await;
-            self.renew_in_time().await;
+            tokio::time::sleep(pause).await;
+            pause = self.renew_in_time().await;
         }
     }
 
-    async fn renew_in_time(&self) {
+    /// Returns the pause before the next renewal.
+    async fn renew_in_time(&self) -> Duration {
         match tokio::time::timeout(PERIOD, self.renew()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(node = self.node_name, %error, "failed to renew the node's Lease"),
@@ -48,8 +49,10 @@ impl Renewal {
                     node = self.node_name,
                     "failed to renew the node's Lease: the API server does not respond"
                 );
+                return Duration::ZERO;
             }
         }
+        PERIOD
     }
 
     async fn renew(&self) -> Result<(), kube::Error> {
@@ -87,5 +90,26 @@ impl Renewal {
             return self.leases.patch(name, &PatchParams::default(), &Patch::Merge(json!(lease))).await.map(drop);
         }
         self.leases.create(&PostParams::default(), &lease).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::client::Body;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_renewal_without_a_response_does_not_delay_the_next_one() {
+        let attempts = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&attempts);
+        let silent = tower::service_fn(move |_: hyper::Request<Body>| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            std::future::pending::<Result<hyper::Response<Body>, tower::BoxError>>()
+        });
+        let renewal = Renewal::new(&Client::new(silent, "default"), "a");
+        assert!(tokio::time::timeout(PERIOD * 9 / 2, renewal.run(Duration::ZERO)).await.is_err());
+        assert_eq!(attempts.load(Ordering::SeqCst), 5);
     }
 }
