@@ -3,20 +3,24 @@
 //! Each server adds its own address at startup and removes it at shutdown. The others remove that of a server that has crashed.
 
 use super::{Bootstrap, identity};
+use crate::outbound::{Client, Error};
 use crate::registry::Part;
+use ::http::Request;
 use api_machinery::status::{Status, reason};
 use api_machinery::value;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
 
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
 /// Port of the service. The servers may listen on another one.
 const PORT: u16 = 443;
-/// Time in which another server must accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time in which another server must report that it is ready.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A longer response fails the probe.
+const PROBE_BYTES_MAX: usize = 1024;
 /// Addresses that are checked in one sync.
 const CHECKS_MAX: usize = 8;
 
@@ -25,7 +29,7 @@ pub(super) async fn withdraw(bootstrap: &Bootstrap<'_>, address: SocketAddr) -> 
     set_address(bootstrap, address, false).await
 }
 
-/// Removes the addresses of servers that neither renew their Lease nor accept connections. The Lease alone does not decide,
+/// Removes the addresses of servers that neither renew their Lease nor are ready. The Lease alone does not decide,
 /// because clocks can differ, and servers with the same host name share one.
 pub(super) async fn withdraw_crashed(bootstrap: &Bootstrap<'_>, own: SocketAddr) -> Result<(), Status> {
     let endpoints = bootstrap.find(bootstrap.kind("", "endpoints")?, NAMESPACE, NAME).await?.unwrap_or_default();
@@ -37,12 +41,24 @@ pub(super) async fn withdraw_crashed(bootstrap: &Bootstrap<'_>, own: SocketAddr)
         .take(CHECKS_MAX)
         .collect();
     for address in silent {
-        if !matches!(tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_))) {
+        if !is_serving(address).await {
             tracing::info!(%address, "removing a stopped API server from the endpoints of the kubernetes service");
             withdraw(bootstrap, address).await?;
         }
     }
     Ok(())
+}
+
+/// Probes the readiness of a server. One that is frozen or cut off from the store still accepts connections.
+async fn is_serving(address: SocketAddr) -> bool {
+    // The request has no credentials, and a forged response can only keep an address that is already listed.
+    let client = Client::of(&json!({"url": format!("https://{address}"), "insecureSkipTLSVerify": true}));
+    let request = Request::get("/readyz").body(Bytes::new()).expect("the path is valid");
+    match client.call(None, request, PROBE_TIMEOUT, PROBE_BYTES_MAX).await {
+        // The server may reject anonymous requests.
+        Err(Error::Status(code)) => !code.is_server_error(),
+        outcome => outcome.is_ok(),
+    }
 }
 
 /// True if other machines can use the address. A loopback address would refer to another machine on every node, and
@@ -125,5 +141,22 @@ fn tolerate_absence(outcome: Result<(), Status>) -> Result<(), Status> {
     match outcome {
         Err(status) if status.reason == reason::NOT_FOUND => Ok(()),
         outcome => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outbound::testing::Server;
+
+    #[tokio::test]
+    async fn an_unready_or_frozen_server_does_not_count_as_serving() {
+        for (content, want) in [("ok", true), ("unready", false)] {
+            let server = Server::start(move |_, _| json!(content)).await;
+            assert_eq!(is_serving(SocketAddr::from(([127, 0, 0, 1], server.port))).await, want, "{content}");
+        }
+        let frozen = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        tokio::time::pause();
+        assert!(!is_serving(frozen.local_addr().unwrap()).await);
     }
 }

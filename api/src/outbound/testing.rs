@@ -34,7 +34,7 @@ pub(crate) struct Server {
 
 impl Server {
     /// `respond` gets the path and the body. Requests for `/hang` get no response, nor those for which it returns `"hang"`.
-    /// Those for `/fail` get a 500.
+    /// Those for `/fail` get a 500, as do those for which it returns `"unready"`.
     pub(crate) async fn start(respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params =
@@ -70,7 +70,8 @@ impl Server {
                         if path == "/hang" || content == "hang" {
                             std::future::pending::<()>().await;
                         }
-                        Response::builder().status(if path == "/fail" { 500 } else { 200 }).body(response)
+                        let fails = path == "/fail" || content == "unready";
+                        Response::builder().status(if fails { 500 } else { 200 }).body(response)
                     }
                 });
                 connections
