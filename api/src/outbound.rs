@@ -245,7 +245,11 @@ impl Client {
             Ok(bytes.into())
         };
         let call: futures::future::BoxFuture<'_, Result<Bytes, Error>> = Box::pin(call);
-        tokio::time::timeout(timeout, call).await.map_err(|_| Error::Timeout)?
+        tokio::time::timeout(timeout, call).await.map_err(|_| {
+            // If the server has vanished, each of its idle connections would make another call time out.
+            self.pool.close_idle_for(timeout);
+            Error::Timeout
+        })?
     }
 
     /// Sends a request whose URI is a path with a query. The caller limits the time and the number of such requests.

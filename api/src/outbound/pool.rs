@@ -35,8 +35,8 @@ pub(super) struct Pool(Mutex<Vec<(Instant, Connection)>>);
 impl Pool {
     /// An idle connection that is still open.
     pub(super) fn take(&self, address: &Address) -> Option<Connection> {
+        self.close_idle_for(IDLE_TIME_MAX);
         let mut idle = self.0.lock();
-        idle.retain(|(since, _)| since.elapsed() < IDLE_TIME_MAX);
         while let Some(at) = idle.iter().rposition(|(_, connection)| connection.address == *address) {
             let (_, mut connection) = idle.remove(at);
             connection.drive(&mut Context::from_waker(Waker::noop()));
@@ -45,6 +45,11 @@ impl Pool {
             }
         }
         None
+    }
+
+    /// Closes the connections that have been idle for this time.
+    pub(super) fn close_idle_for(&self, time: Duration) {
+        self.0.lock().retain(|(since, _)| since.elapsed() < time);
     }
 
     fn put(&self, mut connection: Connection) {

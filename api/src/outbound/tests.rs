@@ -19,6 +19,16 @@ async fn calls_share_a_connection() {
 }
 
 #[tokio::test]
+async fn idle_connections_are_not_used_after_a_timeout() {
+    let server = Server::start(|_, _| json!(1)).await;
+    let client = Client::of(&server.config("/a"));
+    tokio::try_join!(call(&client, 60_000), call(&client, 60_000)).unwrap();
+    let hanging = Request::post("/hang").body(Bytes::new()).unwrap();
+    client.call(None, hanging, Duration::from_millis(10), 100).await.unwrap_err();
+    assert!(client.pool.take(&("127.0.0.1".to_owned(), server.port, None)).is_none());
+}
+
+#[tokio::test]
 async fn a_server_is_overloaded_only_if_calls_wait_although_it_responds() {
     let server = Server::start(|_, _| json!(1)).await;
     let (client, start) = (Client::of(&server.config("/a")), Instant::now());
