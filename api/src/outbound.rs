@@ -31,7 +31,6 @@ use serde_json::Value;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use target::{Address, Target};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -299,7 +298,7 @@ impl Client {
                     .await
                     .map_err(Error::Tls);
             }
-            let tcp = TcpStream::connect(&addresses[..]).await.map_err(failed)?;
+            let tcp = daemon::resolver::connect(&addresses).await.map_err(failed)?;
             api_streams::configure(&tcp).map_err(failed)?;
             api_streams::tls::connect(&connector, name, Box::new(tcp) as Io).await.map_err(Error::Tls)
         };

@@ -1,9 +1,14 @@
-//! Resolves host names with a limited number of threads.
+//! Resolves host names with a limited number of threads, and connects to their addresses.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+
+/// Time after which the next address of a host is tried. It allows for one lost packet.
+const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 /// Looks up host names with the system's resolver. Each lookup occupies one of the process's threads for blocking work until the
 /// resolver returns, which can be long after the caller has given up. Without a limit, a name server that does not respond could
@@ -57,6 +62,20 @@ impl Resolver {
     }
 }
 
+/// Connects to the first address of a host that accepts. The caller limits the total time.
+///
+/// # Errors
+/// That of the last address.
+pub async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let (last, others) = addresses.split_last().ok_or_else(|| io::Error::other("the host has no address"))?;
+    for address in others {
+        if let Ok(Ok(stream)) = tokio::time::timeout(ATTEMPT_MAX, TcpStream::connect(address)).await {
+            return Ok(stream);
+        }
+    }
+    TcpStream::connect(last).await
+}
+
 /// False for link-local addresses, which cloud metadata services use, and for multicast and unspecified ones.
 pub fn is_dialable(ip: IpAddr) -> bool {
     // `::ffff:169.254.169.254` leads to the same place as `169.254.169.254`.
@@ -73,7 +92,6 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::sync::mpsc;
-    use std::time::Duration;
 
     #[tokio::test]
     async fn slow_name_servers_block_a_limited_number_of_threads() {
@@ -98,5 +116,23 @@ mod tests {
         let address = Resolver::resolve_by(slot(), "192.0.2.1", 80, |_| Err(io::Error::other("not asked"))).await;
         assert_eq!(address.unwrap(), ["192.0.2.1:80".parse().unwrap()], "an address needs no thread");
         drop(release);
+    }
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let silent = socket.listen(0).unwrap();
+        let working = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [silent.local_addr().unwrap(), working.local_addr().unwrap()];
+        // Fills the backlog, so that the kernel ignores further attempts.
+        let _queued = TcpStream::connect(addresses[0]).await.unwrap();
+        let mut connecting = std::pin::pin!(connect(&addresses));
+        tokio::time::pause();
+        assert!(futures::FutureExt::now_or_never(connecting.as_mut()).is_none());
+        tokio::time::advance(Duration::from_secs(3)).await;
+        tokio::time::resume();
+        let stream = tokio::time::timeout(Duration::from_secs(10), connecting).await.unwrap().unwrap();
+        assert_eq!(stream.peer_addr().unwrap(), addresses[1]);
     }
 }

@@ -78,6 +78,8 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
 pub(crate) fn tcp_connector(config: &Config) -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
+    // It is divided among the addresses of a name.
+    tcp.set_connect_timeout(config.connect_timeout);
     tcp.set_keepalive(Some(KEEPALIVE_IDLE));
     tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
     tcp.set_tcp_user_timeout(config.write_timeout);

@@ -15,7 +15,6 @@ use http::Uri;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 const HTTPS_PORT: u16 = 443;
@@ -79,7 +78,7 @@ fn may_send_token(has_saved_ca: bool, folder: &Path) -> Result<bool> {
 
 /// Takes the token's CAs from a TLS handshake, without sending the token. The inner error is that of a server of another cluster.
 async fn pinned_cas(server: &Uri, token: &Token) -> Result<Result<Vec<Vec<u8>>>> {
-    let connection = TcpStream::connect(&*resolve(server).await?).await?;
+    let connection = daemon::resolver::connect(&resolve(server).await?).await?;
     match TlsConnector::from(client::tls(&token.ca_hashes)?).connect(SERVER_NAME.try_into()?, connection).await {
         Ok(stream) => {
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -95,7 +94,7 @@ async fn pinned_cas(server: &Uri, token: &Token) -> Result<Result<Vec<Vec<u8>>>>
 pub(super) async fn cas_of_server(server: &Uri, trusted: &[Vec<u8>]) -> Result<Vec<Vec<u8>>> {
     let hashes: Vec<[u8; 32]> = trusted.iter().map(|ca| hash(ca)).collect();
     let addresses = resolve(server).await?;
-    let connection = TcpStream::connect(addresses.as_slice()).await?;
+    let connection = daemon::resolver::connect(&addresses).await?;
     let stream = TlsConnector::from(client::tls(&hashes)?).connect(SERVER_NAME.try_into()?, connection).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     Ok(chain.iter().skip(1).map(|ca| ca.to_vec()).collect())
