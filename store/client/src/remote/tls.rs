@@ -9,7 +9,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
+
+/// The connect timeout of tonic covers only TCP, and pings begin after the handshake. All requests of a channel wait for it.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RemoteTls {
     /// Makes an endpoint use these certificates.
@@ -17,7 +21,7 @@ impl RemoteTls {
     /// # Errors
     /// There is no valid CA, or the client certificate or its key is invalid.
     pub fn secure(&self, endpoint: Endpoint) -> Result<Endpoint, Box<dyn std::error::Error + Send + Sync>> {
-        let mut config = ClientTlsConfig::new();
+        let mut config = ClientTlsConfig::new().timeout(HANDSHAKE_TIMEOUT);
         if let Some((certificate, key)) = &self.identity_pem {
             config = config.identity(Identity::from_pem(certificate, key));
         }

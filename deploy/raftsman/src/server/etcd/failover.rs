@@ -177,4 +177,24 @@ mod tests {
             });
         }
     }
+
+    #[tokio::test]
+    async fn a_tls_handshake_with_a_frozen_member_ends() {
+        use tokio::io::AsyncReadExt;
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let ca = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let tls = RemoteTls { trusted_ca_pem: ca.cert.pem().into_bytes(), identity_pem: None };
+        let etcd = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [format!("https://{}", etcd.local_addr().unwrap())];
+        let store = Failover::new(&urls, Some(&tls), &Handle::current()).unwrap();
+        let freeze = async {
+            let (mut connection, _) = etcd.accept().await.unwrap();
+            connection.read_u8().await.unwrap();
+            tokio::time::pause();
+            connection
+        };
+        let read = tokio::time::timeout(Duration::from_secs(60), store.range(cluster_key()));
+        let (_connection, read) = tokio::join!(freeze, read);
+        assert!(read.expect("the handshake has a time limit").is_err());
+    }
 }
