@@ -14,6 +14,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, RandomStat
 const PREFIX: &str = "RAFTS-SVC-";
 const SERVICES: &str = "RAFTS-SVC-ALL";
 const MASQUERADE: &str = "RAFTS-SVC-MASQUERADE";
+/// Has one rule that identifies the last update. A firewall can load a saved copy of the rules, which has another one.
+const VERSION: &str = "RAFTS-SVC-VERSION";
 /// Cost of a chain, compared with a backend or source range.
 const CHAIN_COST: usize = 25;
 
@@ -21,7 +23,8 @@ const CHAIN_COST: usize = 25;
 pub(crate) struct Iptables {
     family: Family,
     pod_cidr: Option<IpNet>,
-    is_installed: bool,
+    /// The number of updates so far.
+    updates: u64,
     /// Random, because a user could otherwise search two frontends whose chains have the same name, which makes all updates fail.
     /// The first update replaces all chains, so the names need not be stable.
     hasher: RandomState,
@@ -39,14 +42,20 @@ struct Script {
 
 impl Iptables {
     pub(crate) fn new(family: Family, pod_cidr: Option<IpNet>) -> Self {
-        Self { family, pod_cidr, is_installed: false, hasher: RandomState::new(), frontends: BTreeMap::new() }
+        Self { family, pod_cidr, updates: 0, hasher: RandomState::new(), frontends: BTreeMap::new() }
     }
 
     /// Applies the changes. After an error this value is out of date and must be replaced.
     pub(crate) async fn apply(&mut self, changes: &[RouteChange]) -> Result<(), Error> {
-        let mut is_list_changed = !self.is_installed;
-        let [mut nat, mut filter] = if self.is_installed { Default::default() } else { base(self.family).await? };
-        self.is_installed = true;
+        let is_installed = self.updates > 0;
+        let mut is_list_changed = !is_installed;
+        let [mut nat, mut filter] = if is_installed { Default::default() } else { base(self.family).await? };
+        if is_installed {
+            // This fails if the rules are an outdated copy.
+            nat.commands.push(format!("-D {}", self.version_rule()));
+        }
+        self.updates += 1;
+        nat.commands.push(format!("-A {}", self.version_rule()));
         for RouteChange { frontend, old, new } in changes {
             for part in old.as_deref().map(chain_suffixes).unwrap_or_default() {
                 nat.chains.insert(self.chain(*frontend, part), false);
@@ -71,7 +80,20 @@ impl Iptables {
     }
 
     pub(crate) async fn is_intact(&self) -> bool {
-        run(&format!("{}tables --wait -t nat -C OUTPUT -j {SERVICES}", self.family), "").await.is_ok()
+        let [mut nat, filter] = jumps();
+        nat.push(self.version_rule());
+        for (table, rules) in [("nat", nat), ("filter", filter)] {
+            for rule in rules {
+                if run(&format!("{}tables --wait -t {table} -C {rule}", self.family), "").await.is_err() {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    fn version_rule(&self) -> String {
+        format!("{VERSION} -m mark --mark {}", self.hasher.hash_one(self.updates) >> 32)
     }
 
     /// The chain of a frontend checks the source if that is restricted. Chain `A` is for allowed clients, `E` for external ones.
@@ -146,11 +168,19 @@ async fn base(family: Family) -> Result<[Script; 2], Error> {
         "-j MASQUERADE --random-fully".to_owned(),
     ];
     nat.set(MASQUERADE, rules);
-    nat.commands.extend(["PREROUTING", "OUTPUT"].map(|hook| format!("-I {hook} -j {SERVICES}")));
-    nat.commands.push(format!("-I POSTROUTING ! -o lo -j {MASQUERADE}"));
-    let jump = |hook| format!("-I {hook} -m conntrack --ctstate NEW -m conntrack ! --ctstate DNAT -j {SERVICES}");
-    filter.commands.extend(["INPUT", "FORWARD", "OUTPUT"].map(jump));
+    nat.chains.insert(VERSION.to_owned(), true);
+    for (script, rules) in [&mut nat, &mut filter].into_iter().zip(jumps()) {
+        script.commands.extend(rules.iter().map(|rule| format!("-I {rule}")));
+    }
     Ok([nat, filter])
+}
+
+/// The rules in the built-in chains of `nat` and `filter`.
+fn jumps() -> [Vec<String>; 2] {
+    let mut nat = Vec::from(["PREROUTING", "OUTPUT"].map(|hook| format!("{hook} -j {SERVICES}")));
+    nat.push(format!("POSTROUTING ! -o lo -j {MASQUERADE}"));
+    let jump = |hook| format!("{hook} -m conntrack --ctstate NEW -m conntrack ! --ctstate DNAT -j {SERVICES}");
+    [nat, Vec::from(["INPUT", "FORWARD", "OUTPUT"].map(jump))]
 }
 
 async fn restore(family: Family, nat: &Script, filter: &Script) -> Result<(), Error> {

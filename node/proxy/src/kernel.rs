@@ -104,7 +104,7 @@ impl Kernel {
         Ok(())
     }
 
-    /// True if another program has removed the rules, as a firewall does when it is reloaded. The next `apply` restores them.
+    /// True if another program has removed or replaced the rules, as the reload of a firewall does. The next `apply` restores them.
     pub(crate) async fn has_lost_rules(&mut self) -> bool {
         let mut is_intact = true;
         for rules in self.rules.as_ref().map(BTreeMap::values).unwrap_or_default() {

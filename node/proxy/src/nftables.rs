@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use items::Items;
 use sources::SourceSets;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
 const TABLE: &str = "raftsman-services";
@@ -28,6 +29,8 @@ pub(crate) struct Nftables {
     /// The number of backends with each address in the set `hairpins`.
     hairpins: HashMap<IpAddr, usize>,
     sources: SourceSets,
+    /// The [`version_chain`] of the last update.
+    version: Option<String>,
 }
 
 impl Nftables {
@@ -42,7 +45,14 @@ impl Nftables {
 
     fn with(family: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> Self {
         let base = removal(&format!("{family} {TABLE}")) + &base::table(family, pod_cidr, has_ipvs);
-        Self { family, has_ipvs, base: Some(base), hairpins: HashMap::new(), sources: SourceSets::default() }
+        Self {
+            family,
+            has_ipvs,
+            base: Some(base),
+            hairpins: HashMap::new(),
+            sources: SourceSets::default(),
+            version: None,
+        }
     }
 
     /// Fails unless `nft` is installed and the kernel supports all rules.
@@ -52,12 +62,20 @@ impl Nftables {
 
     /// Applies the changes in one transaction. After an error this value is out of date and must be replaced.
     pub(crate) async fn apply(&mut self, changes: &[RouteChange]) -> Result<(), Error> {
-        let script = self.script(changes);
-        if script.is_empty() { Ok(()) } else { execute(&script).await }
+        let mut script = self.script(changes);
+        if script.is_empty() {
+            return Ok(());
+        }
+        let version = version_chain(&format!("{} {TABLE}", self.family));
+        script += &format!("add chain {version}\n");
+        // This fails if the table is an outdated copy.
+        script.extend(self.version.replace(version).map(|old| format!("delete chain {old}\n")));
+        execute(&script).await
     }
 
     pub(crate) async fn is_intact(&self) -> bool {
-        has_chain(&format!("{} {TABLE} services", self.family)).await
+        let Some(version) = &self.version else { return false };
+        has_chain(version).await
     }
 
     fn script(&mut self, changes: &[RouteChange]) -> String {
@@ -114,6 +132,11 @@ pub(crate) async fn execute(script: &str) -> Result<(), Error> {
 /// Commands that remove a table, also if it does not exist.
 pub(crate) fn removal(table: &str) -> String {
     format!("add table {table}\ndelete table {table}\n")
+}
+
+/// Table and random name of an empty chain that identifies one update. A firewall can load a saved copy of the table, which lacks it.
+pub(crate) fn version_chain(table: &str) -> String {
+    format!("{table} version-{:o}", RandomState::new().hash_one(table))
 }
 
 /// Uses a dry run, because listing a chain reads all elements of its table.

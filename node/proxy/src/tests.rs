@@ -4,4 +4,5 @@
 mod ipvs;
 mod lab;
 mod policies;
+mod repair;
 mod services;

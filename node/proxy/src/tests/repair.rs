@@ -1,0 +1,38 @@
+//! Other programs change the network of a running node.
+
+use super::lab::Lab;
+use super::services::{CLUSTER_IPS, Node, reached};
+use crate::Mode;
+use serde_json::json;
+
+#[test]
+fn a_flushed_filter_table_is_restored() {
+    let Some(lab) = Lab::new("flushed") else { return };
+    let mut node = Node::new(&lab, Mode::Iptables);
+    node.set(json!({}), &[]);
+    for damage in ["iptables -F", "iptables -F FORWARD", "iptables -t nat -F PREROUTING"] {
+        lab.shell(damage);
+        assert!(lab.block_on(node.proxy.kernel.has_lost_rules()), "{damage}");
+        node.sync();
+        lab.assert_rejected("c", CLUSTER_IPS[0]);
+    }
+}
+
+#[test]
+fn saved_rules_of_services_are_replaced_after_a_reload() {
+    for (name, mode, save, load) in [
+        ("saved-nft", Mode::Nftables, "echo flush ruleset; nft list ruleset", "nft -f -"),
+        ("saved-iptables", Mode::Iptables, "iptables-save", "iptables-restore"),
+    ] {
+        let Some(lab) = Lab::new(name) else { return };
+        let mut node = Node::new(&lab, mode);
+        node.set(json!({}), &["a"]);
+        let saved = lab.shell(save);
+        node.set(json!({}), &["b"]);
+        assert!(!lab.block_on(node.proxy.kernel.has_lost_rules()), "{name}");
+        lab.shell(&format!("{load} <<'END'\n{saved}END\n"));
+        assert!(lab.block_on(node.proxy.kernel.has_lost_rules()), "{name}");
+        node.sync();
+        assert_eq!(reached(&lab, "c", CLUSTER_IPS[0]), "b", "{name}");
+    }
+}
