@@ -8,7 +8,7 @@ mod selection;
 pub(crate) use flows::forget_flows;
 
 use crate::command::{Error, run};
-use crate::nftables::{execute, has_chain, removal};
+use crate::nftables::{execute, has_chain, removal, version_chain};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
 use api_client::isolation::{Policy, SandboxAddresses};
@@ -55,7 +55,7 @@ pub async fn start(
             // A copy, because the workers of pods wait for the lock of the channel.
             let addresses = sandboxes.borrow_and_update().clone();
             // Also without policies, to detect a machine that could not enforce later ones.
-            let (selection, cut) = match track(update(selecting, addresses), &is_current).await {
+            let (selection, applied) = match track(update(selecting, addresses), &is_current).await {
                 Ok(updated) => updated,
                 Err(error) => {
                     tracing::error!(%error, "failed to enforce NetworkPolicies: new pods wait; retrying");
@@ -63,7 +63,7 @@ pub async fn start(
                     continue;
                 }
             };
-            cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace));
+            applied.cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace));
             if is_unused {
                 remove().await;
             }
@@ -75,7 +75,9 @@ pub async fn start(
                     () = reassigned(&mut sandboxes, &selection) => break,
                     () = sleep(CHECK_INTERVAL) => {}
                 }
-                if has_chain(&format!("{TABLE} forward")).await == is_unused {
+                let is_outdated =
+                    if is_unused { has_chain(&format!("{TABLE} forward")).await } else { !applied.is_intact().await };
+                if is_outdated {
                     break;
                 }
             }
@@ -102,8 +104,21 @@ pub async fn remove() {
     }
 }
 
-/// Replaces all rules in one transaction. Returns the namespaces that exceed their limit.
-pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error> {
+/// The result of an update.
+pub(crate) struct Applied {
+    /// The namespaces that exceed their limit.
+    pub(crate) cut: Vec<String>,
+    version: String,
+}
+
+impl Applied {
+    pub(crate) async fn is_intact(&self) -> bool {
+        has_chain(&self.version).await
+    }
+}
+
+/// Replaces all rules in one transaction.
+pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Applied, Error> {
     let policies = policies.to_vec();
     let translate = move || {
         let (table, cut) = rules::table(&policies);
@@ -111,16 +126,16 @@ pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Vec<String>, Error
         (removal(TABLE) + &table, cut)
     };
     let (script, cut) = spawn_blocking(translate).await?;
-    execute(&script).await?;
-    Ok(cut)
+    let version = version_chain(TABLE);
+    execute(&format!("{script}add chain {version}\n")).await?;
+    Ok(Applied { cut, version })
 }
 
 /// As [`apply`], but no policy applies to the sandbox of another namespace.
-async fn update(policies: Vec<Arc<Policy>>, sandboxes: SandboxAddresses) -> Result<(Selection, Vec<String>), Error> {
+async fn update(policies: Vec<Arc<Policy>>, sandboxes: SandboxAddresses) -> Result<(Selection, Applied), Error> {
     let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
     let (selection, confined) = spawn_blocking(confine).await?;
-    let cut = apply(&confined).await?;
-    Ok((selection, cut))
+    Ok((selection, apply(&confined).await?))
 }
 
 /// Waits for an update, and sets `is_current`.

@@ -127,8 +127,8 @@ fn large_policies_do_not_block_those_of_another_namespace() {
         policies.push(json!({"namespace": "large", "pods": {"node": ["10.42.0.2", "10.42.0.8"]}, "ingress": rules}));
     }
     policies.push(json!({"namespace": "small", "pods": {"node": ["10.42.0.4"]}, "ingress": [rule(8080)]}));
-    let cut = lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(Value::Array(policies)).unwrap()));
-    assert_eq!(cut.unwrap(), ["large"]);
+    let applied = lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(Value::Array(policies)).unwrap()));
+    assert_eq!(applied.unwrap().cut, ["large"]);
     assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
     lab.assert_blocked("a", "10.42.0.4:8080");
     lab.assert_blocked("b", "10.42.0.2:8080");

@@ -2,7 +2,7 @@
 
 use super::lab::Lab;
 use super::services::{CLUSTER_IPS, Node, reached};
-use crate::Mode;
+use crate::{Mode, firewall};
 use serde_json::json;
 
 #[test]
@@ -35,4 +35,19 @@ fn saved_rules_of_services_are_replaced_after_a_reload() {
         node.sync();
         assert_eq!(reached(&lab, "c", CLUSTER_IPS[0]), "b", "{name}");
     }
+}
+
+#[test]
+fn saved_rules_of_policies_are_detected_after_a_reload() {
+    let Some(lab) = Lab::new("saved-policies") else { return };
+    let isolate = |address: &str| {
+        let policy = json!({"pods": {"node": [address]}, "ingress": []});
+        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap()
+    };
+    isolate("10.42.0.2");
+    let saved = lab.shell("nft list ruleset");
+    let applied = isolate("10.42.0.3");
+    assert!(lab.block_on(applied.is_intact()));
+    lab.shell(&format!("nft -f - <<'END'\nflush ruleset\n{saved}END\n"));
+    assert!(!lab.block_on(applied.is_intact()));
 }
