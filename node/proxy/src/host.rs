@@ -2,6 +2,7 @@
 
 use crate::command::{Error, run};
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -152,6 +153,15 @@ pub(crate) async fn add_route(network: IpNet, is_local: bool) -> Result<(), Erro
     run(&format!("ip route replace {} src {source}", route(network, is_local)), "").await?;
     remove_route(network, !is_local).await;
     Ok(())
+}
+
+/// True if the link has the routes of these networks, and their source addresses.
+pub(crate) async fn has_routes(networks: &BTreeSet<IpNet>) -> bool {
+    let Ok(routes) = run(&format!("ip route show table all dev {LINK}"), "").await else { return false };
+    networks.iter().all(|network| {
+        let (destination, source) = (network.network().to_string(), format!("src {} ", local_address(network.addr())));
+        routes.lines().any(|line| line.contains(&source) && line.split([' ', '/']).any(|word| word == destination))
+    })
 }
 
 pub(crate) async fn remove_route(network: IpNet, is_local: bool) {

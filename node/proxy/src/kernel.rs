@@ -104,6 +104,11 @@ impl Kernel {
         Ok(())
     }
 
+    /// Makes the next `route` add all routes again.
+    pub(crate) fn forget_routes(&mut self) {
+        self.routed.clear();
+    }
+
     /// True if another program has removed or replaced the rules, as the reload of a firewall does. The next `apply` restores them.
     pub(crate) async fn has_lost_rules(&mut self) -> bool {
         let mut is_intact = true;

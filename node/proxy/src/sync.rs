@@ -6,7 +6,7 @@ use crate::plan::{Plan, plan};
 use crate::route::{Frontend, Origin, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
-use crate::{Mode, Options, affinity, cost, metrics};
+use crate::{Mode, Options, affinity, cost, host, metrics};
 use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -117,12 +117,7 @@ impl Proxy {
         loop {
             if checked.elapsed() >= CHECK_INTERVAL {
                 checked = Instant::now();
-                if self.kernel.has_lost_rules().await {
-                    tracing::warn!("another program has changed the rules of the service proxy; restoring them");
-                }
-                if let Err(error) = self.kernel.remove_drained().await {
-                    tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
-                }
+                self.check().await;
             }
             if let Err(error) = self.sync().await {
                 metrics::FAILURES.inc();
@@ -132,6 +127,23 @@ impl Proxy {
             }
             sleep(PAUSE).await;
             let _ = timeout(CHECK_INTERVAL, self.pending.changed.notified()).await;
+        }
+    }
+
+    /// Finds the changes of other programs. The next `sync` completes their repair.
+    pub(crate) async fn check(&mut self) {
+        if !host::has_routes(&self.networks).await {
+            tracing::warn!(link = host::LINK, "the routes to the networks of Services are missing; restoring them");
+            match host::prepare().await {
+                Ok(()) => self.kernel.forget_routes(),
+                Err(error) => tracing::warn!(%error, "failed to restore the link of the node; retrying"),
+            }
+        }
+        if self.kernel.has_lost_rules().await {
+            tracing::warn!("another program has changed the rules of the service proxy; restoring them");
+        }
+        if let Err(error) = self.kernel.remove_drained().await {
+            tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
         }
     }
 

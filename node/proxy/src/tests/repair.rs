@@ -51,3 +51,21 @@ fn saved_rules_of_policies_are_detected_after_a_reload() {
     lab.shell(&format!("nft -f - <<'END'\nflush ruleset\n{saved}END\n"));
     assert!(!lab.block_on(applied.is_intact()));
 }
+
+#[test]
+fn the_link_of_the_node_and_its_routes_are_restored() {
+    let Some(lab) = Lab::new("link") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    node.set(json!({}), &["a"]);
+    for damage in ["link set down", "link delete", "route flush", "-6 address flush"] {
+        lab.shell(&format!("ip {damage} dev raftsman-node"));
+        lab.block_on(node.proxy.check());
+        node.sync();
+        let routes = lab.shell("ip route get 10.96.0.5; ip route get fd96::5");
+        assert!(
+            routes.contains("src 169.254.53.53") && routes.contains("src fd72:6166:7473::53"),
+            "{damage}: {routes}"
+        );
+    }
+    assert_eq!(reached(&lab, "node", CLUSTER_IPS[0]), "a");
+}
