@@ -23,6 +23,7 @@ const LOCK_MODE: u32 = 0o600;
 /// The switches of br_netfilter. In a container they can be read-only.
 const BRIDGE_FILTERS: [&str; 2] =
     ["/proc/sys/net/bridge/bridge-nf-call-iptables", "/proc/sys/net/bridge/bridge-nf-call-ip6tables"];
+const FORWARDING_V4: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// The right to change the rules of this network namespace. It ends when it is dropped, or with the process.
 #[derive(Debug)]
@@ -129,6 +130,18 @@ pub async fn check_bridge_filter() -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Turns on the sysctls of the built-in network that are off. The CNI plugin turns on forwarding only when it adds a pod, but node
+/// ports need it without pods, too. IPv6 forwarding is left to the plugin, because it can remove the machine's default route.
+pub(crate) fn enable_sysctls() {
+    for path in BRIDGE_FILTERS.into_iter().chain([FORWARDING_V4]).filter(|path| !is_on(path)) {
+        match fs::write(path, "1") {
+            Ok(()) => tracing::info!(path, "turned on a sysctl for the network of pods"),
+            // `prepare` and the CNI plugin report this, too.
+            Err(error) => tracing::debug!(path, %error, "failed to turn on a sysctl"),
+        }
+    }
 }
 
 fn is_on(path: &str) -> bool {

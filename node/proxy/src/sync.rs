@@ -89,6 +89,9 @@ impl Pending {
 
 impl Proxy {
     pub(crate) async fn new(informers: Informers, options: Options, supervisor: &Supervisor) -> Self {
+        if !options.has_foreign_cni {
+            host::enable_sysctls();
+        }
         let pending = Arc::<Pending>::default();
         let [for_services, for_slices, for_networks, for_node] = [(); 4].map(|()| Arc::clone(&pending));
         informers.services.on_change(move |delta| for_services.add([Key::of(&**delta.object())]));
@@ -132,6 +135,9 @@ impl Proxy {
 
     /// Finds the changes of other programs. The next `sync` completes their repair.
     pub(crate) async fn check(&mut self) {
+        if !self.options.has_foreign_cni {
+            host::enable_sysctls();
+        }
         if !host::has_routes(&self.networks).await {
             tracing::warn!(link = host::LINK, "the routes to the networks of Services are missing; restoring them");
             match host::prepare().await {

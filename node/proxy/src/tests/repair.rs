@@ -69,3 +69,16 @@ fn the_link_of_the_node_and_its_routes_are_restored() {
     }
     assert_eq!(reached(&lab, "node", CLUSTER_IPS[0]), "a");
 }
+
+#[test]
+fn forwarding_and_bridge_filters_are_turned_on_without_a_new_pod() {
+    let Some(lab) = Lab::new("sysctls") else { return };
+    let files = "/proc/sys/net/ipv4/ip_forward /proc/sys/net/bridge/bridge-nf-call-ip*tables";
+    let (reset, read) = (format!("echo 0 | tee {files}"), format!("cat {files}"));
+    lab.shell(&reset);
+    let mut node = Node::new(&lab, Mode::Nftables);
+    assert_eq!(lab.shell(&read), "1\n1\n1\n");
+    lab.shell(&reset);
+    lab.block_on(node.proxy.check());
+    assert_eq!(lab.shell(&read), "1\n1\n1\n");
+}
