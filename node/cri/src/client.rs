@@ -8,8 +8,9 @@ mod exec;
 mod sources;
 mod watch;
 
-use crate::image::Importer;
+use crate::image::{Importer, PAUSE_IMAGE};
 use crate::runtime::{Error, ErrorKind, Result, Runtime};
+use crate::supervise::ensure_pause_image;
 use crate::types::*;
 use async_trait::async_trait;
 use hyper_util::rt::TokioIo;
@@ -56,6 +57,8 @@ pub struct Client {
     listed_at: Arc<Mutex<Instant>>,
     /// Set for the containerd that the agent runs itself.
     importer: Option<Importer>,
+    /// Locked while the image of sandboxes is imported again.
+    pause_import: Arc<tokio::sync::Mutex<()>>,
     restricts_sources: bool,
 }
 
@@ -77,6 +80,7 @@ impl Client {
             changes: broadcast::Sender::new(CHANGES_MAX),
             listed_at: Arc::new(Mutex::new(Instant::now())),
             importer: None,
+            pause_import: Arc::default(),
             restricts_sources: false,
         }
     }
@@ -182,6 +186,18 @@ impl Runtime for Client {
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {
+        // `crictl rmi --prune` can remove this image, and no registry has it.
+        if let Some(importer) = &self.importer
+            && self.image_status(PAUSE_IMAGE).await?.is_none()
+        {
+            let import = async {
+                let _lock = self.pause_import.lock().await;
+                ensure_pause_image(importer, self).await
+            };
+            tokio::time::timeout(CALL_TIMEOUT, import)
+                .await
+                .map_err(|_| error(Status::deadline_exceeded(EXPIRED)))??;
+        }
         let request = proto::RunPodSandboxRequest {
             config: Some(convert::sandbox_config(config)),
             runtime_handler: config.runtime_handler.clone(),

@@ -107,6 +107,8 @@ impl ImageSource {
 pub struct Importer {
     /// Path of `ctr`.
     pub ctr: PathBuf,
+    /// Path of the static busybox for the image of sandboxes.
+    pub busybox: PathBuf,
     /// Socket of containerd, next to its folder `root`.
     pub socket: PathBuf,
     /// Snapshotter that unpacks the layers.
@@ -191,7 +193,8 @@ impl Importer {
     }
 
     /// Creates and imports the image of sandboxes.
-    pub async fn import_pause(&self, busybox: &Path) -> Result<()> {
+    pub async fn import_pause(&self) -> Result<()> {
+        let busybox = &self.busybox;
         let other = |error: String| Error::new(ErrorKind::Other, format!("{}: {error}", busybox.display()));
         let bytes = tokio::fs::read(busybox).await.map_err(|error| other(error.to_string()))?;
         let archive = ImageSource::pause(bytes).archive().map_err(|error| other(error.to_string()))?;

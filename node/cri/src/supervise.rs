@@ -86,7 +86,12 @@ impl Containerd {
     }
 
     pub fn importer(&self) -> Importer {
-        Importer { ctr: self.tools.ctr.clone(), socket: self.socket(), snapshotter: self.snapshotter }
+        Importer {
+            ctr: self.tools.ctr.clone(),
+            busybox: self.tools.busybox.clone(),
+            socket: self.socket(),
+            snapshotter: self.snapshotter,
+        }
     }
 
     /// Runs containerd until the token is cancelled, and restarts it if it ends. Containers keep running.
@@ -119,29 +124,34 @@ impl Containerd {
     /// # Errors
     /// containerd does not respond in time, or the import fails.
     pub async fn ready(&self, client: &Client) -> Result<()> {
-        let deadline = tokio::time::Instant::now() + START_MAX;
-        let mut is_imported = false;
-        loop {
-            // Call CRI instead of only connecting: the socket accepts connections before CRI is ready.
-            let state = match client.version().await {
-                Ok(_) => client.image_status(image::PAUSE_IMAGE).await,
-                Err(error) => Err(error),
-            };
-            match state {
-                Ok(Some(_)) => return Ok(()),
-                Ok(None) if !is_imported => {
-                    self.importer().import_pause(&self.tools.busybox).await?;
-                    is_imported = true;
-                    continue;
-                }
-                Ok(None) | Err(_) if tokio::time::Instant::now() < deadline => {}
-                Ok(None) => {
-                    let message = format!("{} was imported but is not listed", image::PAUSE_IMAGE);
-                    return Err(Error::new(ErrorKind::Other, message));
-                }
-                Err(error) => return Err(error),
+        ensure_pause_image(&self.importer(), client).await
+    }
+}
+
+/// Imports the image of sandboxes if it is missing, and waits until CRI lists it.
+pub(crate) async fn ensure_pause_image(importer: &Importer, client: &Client) -> Result<()> {
+    let deadline = tokio::time::Instant::now() + START_MAX;
+    let mut is_imported = false;
+    loop {
+        // Call CRI instead of only connecting: the socket accepts connections before CRI is ready.
+        let state = match client.version().await {
+            Ok(_) => client.image_status(image::PAUSE_IMAGE).await,
+            Err(error) => Err(error),
+        };
+        match state {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) if !is_imported => {
+                importer.import_pause().await?;
+                is_imported = true;
+                continue;
             }
-            tokio::time::sleep(START_PERIOD).await;
+            Ok(None) | Err(_) if tokio::time::Instant::now() < deadline => {}
+            Ok(None) => {
+                let message = format!("{} was imported but is not listed", image::PAUSE_IMAGE);
+                return Err(Error::new(ErrorKind::Other, message));
+            }
+            Err(error) => return Err(error),
         }
+        tokio::time::sleep(START_PERIOD).await;
     }
 }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-use node_cri::image::ImageSource;
+use node_cri::image::{ImageSource, PAUSE_IMAGE};
 use node_cri::supervise::{Bridge, Containerd, Settings, Tools};
 use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, PortMapping, Runtime, SandboxConfig};
 use rustix::net::{AddressFamily, SocketType, sockopt};
@@ -73,7 +73,8 @@ async fn scenario(directory: &Path) {
         ..ImageSource::default()
     };
     let importer = Containerd::configure(directory, Tools::find().unwrap(), &Settings::default());
-    importer.unwrap().importer().import(&image.archive().unwrap()).await.unwrap();
+    let importer = importer.unwrap().importer();
+    importer.import(&image.archive().unwrap()).await.unwrap();
     let listed = until(|| listed(&client)).await.unwrap();
     assert_eq!(listed.tags, ["docker.io/library/web:1"]);
     only_a_complete_id_finds_an_image(&client, &listed.id).await;
@@ -155,8 +156,17 @@ async fn scenario(directory: &Path) {
 
     a_host_port_does_not_take_over_the_dns_addresses(&client, &pod).await;
     stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
+    a_removed_pause_image_is_imported_again(&client.supervised(importer), &pod).await;
     stop.cancel();
     runtime.await.unwrap();
+}
+
+async fn a_removed_pause_image_is_imported_again(client: &Client, pod: &SandboxConfig) {
+    client.remove_image(PAUSE_IMAGE).await.unwrap();
+    assert!(client.image_status(PAUSE_IMAGE).await.unwrap().is_none());
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    client.stop_pod_sandbox(&sandbox).await.unwrap();
+    client.remove_pod_sandbox(&sandbox).await.unwrap();
 }
 
 async fn only_a_complete_id_finds_an_image(client: &Client, id: &str) {
