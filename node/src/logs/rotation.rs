@@ -15,9 +15,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Time between two checks (kubelet: `containerLogMonitorInterval`).
 const PERIOD: Duration = Duration::from_secs(10);
+/// Time between two searches for deleted logs, which need the status of all containers.
+const REOPEN_PERIOD: Duration = Duration::from_secs(60);
 /// A log longer than this is rotated (kubelet: `containerLogMaxSize`).
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// Log files per container, including the current one (kubelet: `containerLogMaxFiles`).
@@ -30,14 +33,35 @@ const COMPRESSED_MODE: u32 = 0o640;
 
 /// Checks the logs of this node periodically and rotates those that are too long.
 pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
+    let mut searched = Instant::now();
     loop {
         tokio::time::sleep(PERIOD).await;
+        if searched.elapsed() >= REOPEN_PERIOD {
+            reopen_deleted(runtime.as_ref()).await;
+            searched = Instant::now();
+        }
         let folders = folders.clone();
         let long = tokio::task::spawn_blocking(move || too_long(&folders, LOG_BYTES_MAX)).await;
         for log in long.unwrap_or_default() {
             if let Err(error) = rotate(runtime.as_ref(), &log).await {
                 tracing::warn!(log = %log.path.display(), error, "failed to rotate the log of a container");
             }
+        }
+    }
+}
+
+/// Makes the runtime create the missing logs of running containers. It would keep writing to the deleted files, without rotation.
+async fn reopen_deleted(runtime: &dyn Runtime) {
+    // The watch of the runtime reports a failing list.
+    for container in runtime.list_containers(None).await.unwrap_or_default() {
+        let log = container.log_path.as_str();
+        if container.state != ContainerState::Running || log.is_empty() {
+            continue;
+        }
+        let is_missing =
+            tokio::fs::symlink_metadata(log).await.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing && let Err(error) = runtime.reopen_container_log(&container.id).await {
+            tracing::warn!(log, %error, "failed to reopen the deleted log of a container");
         }
     }
 }
@@ -146,7 +170,9 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 mod tests {
     use super::*;
     use crate::testing::file_names;
+    use crate::testing::runtime::FaultyRuntime;
     use flate2::read::GzDecoder;
+    use node_cri::{ContainerConfig, SandboxConfig};
     use std::io::Read;
     use std::os::unix::fs::MetadataExt;
 
@@ -187,6 +213,22 @@ mod tests {
         rename_log(&log, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(file_names(folder.path()), ["0.log.19700101-000000", "secret"]);
         assert_eq!(fs::read_to_string(&secret).unwrap(), "secret");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_log_of_a_running_container_is_reopened() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut runtime, pod) = (FaultyRuntime::new(), SandboxConfig::default());
+        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
+        let container = runtime.create_container(&sandbox, &ContainerConfig::default(), &pod).await.unwrap();
+        runtime.start_container(&container).await.unwrap();
+        fs::write(root.path().join("present.log"), "").unwrap();
+        for (name, is_reopened) in [("present.log", false), ("deleted.log", true)] {
+            runtime.log_path = root.path().join(name).display().to_string();
+            let checks = run(LogFolders::new(root.path(), None), Arc::new(runtime.clone()));
+            tokio::time::timeout(Duration::from_secs(90), checks).await.unwrap_err();
+            assert_eq!(runtime.was_called("reopen_container_log"), is_reopened, "{name}");
+        }
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) has_strict_groups: Option<bool>,
     /// A further address of each sandbox.
     pub(crate) extra_ip: Option<String>,
+    /// The log file of each listed container.
+    pub(crate) log_path: String,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
@@ -53,6 +55,7 @@ impl FaultyRuntime {
             handlers: Arc::default(),
             has_strict_groups: None,
             extra_ip: None,
+            log_path: String::new(),
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
@@ -182,7 +185,8 @@ impl Runtime for FaultyRuntime {
 
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<ContainerStatus>> {
         self.before("list_containers").await?;
-        self.inner.list_containers(pod_uid).await
+        let containers = self.inner.list_containers(pod_uid).await?;
+        Ok(containers.into_iter().map(|one| ContainerStatus { log_path: self.log_path.clone(), ..one }).collect())
     }
 
     async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String> {
