@@ -33,8 +33,15 @@ pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
         return Ok(());
     }
     // The name does not come from the link, so that a copy of the data directory gets its own folder.
-    let hash = format!("{:x}", Sha256::digest(directory.canonicalize()?.as_os_str().as_bytes()));
-    let state = parent.join(format!("containerd-{hash:.16}"));
+    let state_of = |path: &Path| {
+        let hash = format!("{:x}", Sha256::digest(path.as_os_str().as_bytes()));
+        parent.join(format!("containerd-{hash:.16}"))
+    };
+    let state = match fs::read_link(&link) {
+        // The data directory can have been moved, with a link at its old path, while its containers kept running.
+        Ok(target) if target == state_of(directory) => target,
+        _ => state_of(&directory.canonicalize()?),
+    };
     create(parent, PASSABLE_MODE)?;
     create(&state, PASSABLE_MODE)?;
     create(&state.join(CRI_FOLDER), PRIVATE_MODE)?;
@@ -83,6 +90,20 @@ mod tests {
         prepare(&copy, &parent).unwrap();
         assert!(container.exists());
         assert_ne!(fs::read_link(copy.join("state")).unwrap(), state);
+    }
+
+    #[test]
+    fn containers_are_kept_if_the_data_directory_is_moved_behind_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        let [directory, moved, parent] = ["data", "moved", "run"].map(|name| root.join(name));
+        prepare(&directory, &parent).unwrap();
+        let container = directory.join("state").join(TASKS_FOLDER).join("c");
+        fs::create_dir_all(&container).unwrap();
+        fs::rename(&directory, &moved).unwrap();
+        symlink(&moved, &directory).unwrap();
+        prepare(&directory, &parent).unwrap();
+        assert!(container.exists());
     }
 
     #[test]
