@@ -364,6 +364,7 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     for name in ["raftsman", "raftsman-agent"] {
         let unit = run(&format!("dpkg-deb --fsys-tarfile *.deb | tar -xO ./lib/systemd/system/{name}.service"))?;
         ensure!(unit.contains("\nOOMScoreAdjust=-999\n"), "{unit}");
+        ensure!(unit.contains(&format!("\nRequiresMountsFor=/var/lib/{name}\n")), "{unit}");
     }
     ensure!(
         run("dpkg-deb --info *.deb conffiles")? == "/etc/raftsman/config.toml\n/etc/raftsman/agent.toml\n",
