@@ -4,7 +4,8 @@ use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::{Cause, Status};
 
-const PROTECTED: &[&str] = &["default", "kube-system", "kube-public"];
+/// kube-apiserver does not protect `kube-node-lease`. Here it also has the NetworkPolicies that nodes enforce, and default roles.
+const PROTECTED: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
 const NAMESPACES: GroupResource<'static> = GroupResource { group: "", resource: "namespaces" };
 
 /// Checks a new object, or a token, binding or eviction for the object with this name. Access reviews are exempt, because the

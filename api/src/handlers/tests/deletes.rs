@@ -335,3 +335,9 @@ async fn a_forced_deletion_marks_a_terminating_pod_again_unless_it_has_ended() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_namespace_with_the_resolved_network_policies_cannot_be_deleted() {
+    let server = Server::start().await;
+    assert_eq!(server.delete("/api/v1/namespaces/kube-node-lease").await.code, 403);
+}
