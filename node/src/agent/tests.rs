@@ -118,6 +118,18 @@ async fn a_runtime_that_hangs_makes_the_node_not_ready_and_does_not_stop_its_lea
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_registered_node_sends_heartbeats_although_nodes_cannot_be_created() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let options = options(folder.path()).0;
+    let api = FakeApi::new([("nodes", json!({"metadata": crate::node::object::metadata(&options)}))]);
+    api.hang_at("/nodes");
+    start(api.client(), options, Arc::new(FaultyRuntime::new()), Duration::ZERO, &supervisor).await.unwrap();
+    for path in ["/leases/n1", "/nodes/n1/status"] {
+        until(|| api.writes().iter().any(|write| write.path.ends_with(path))).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_extended_resource_in_the_capacity_becomes_allocatable() {
     let (folder, api, supervisor) =
         (tempfile::tempdir().unwrap(), FakeApi::new([("nodes", node())]), Supervisor::new());

@@ -109,6 +109,9 @@ impl Heartbeat {
                 }
                 Err(_) => tracing::warn!(node = self.options.node_name, "{NO_RESPONSE}"),
             }
+            if self.resume_registration().await {
+                break;
+            }
             tokio::time::sleep(REGISTER_RETRY).await;
         }
         let lease = self.lease.clone();
@@ -158,6 +161,22 @@ impl Heartbeat {
         };
         self.reported = Some((node, Instant::now() - self.report_period));
         Ok(())
+    }
+
+    /// Continues with the Node of an earlier run, if it has the agent's labels and annotations. Returns true in that case.
+    /// Admission can reject a create before the conflict is found, and a failing webhook may need this node to recover.
+    async fn resume_registration(&mut self) -> bool {
+        let found = tokio::time::timeout(REPORT_MAX, self.nodes.get(&self.options.node_name)).await;
+        let Ok(Ok(node)) = found else { return false };
+        let (wanted, stored) = (object::metadata(&self.options), json!(node.metadata));
+        let is_current = ["labels", "annotations"].into_iter().all(|field| {
+            wanted[field].as_object().into_iter().flatten().all(|(key, value)| stored[field][key] == *value)
+        });
+        if is_current {
+            tracing::info!(node = self.options.node_name, "the node is already registered");
+            self.reported = Some((node, Instant::now() - self.report_period));
+        }
+        is_current
     }
 
     async fn report(&mut self) -> Result<(), kube::Error> {
