@@ -62,6 +62,10 @@ async fn clean_up(client: Client, informers: Arc<Informers>, key: Key) -> Result
 }
 
 async fn sign(client: Client, informers: Arc<Informers>, key: Key) -> Result<Next, kube::Error> {
+    // An incomplete list would remove valid signatures.
+    if !informers.bootstrap_secrets.is_synced() {
+        return Ok(Next::Retry);
+    }
     let Some(map) = informers.cluster_info.index().get(&key) else { return Ok(Next::Wait) };
     let secrets = informers.bootstrap_secrets.index().list();
     let Some(data) = signed(&map, secrets.iter().map(AsRef::as_ref), Timestamp::now()) else { return Ok(Next::Wait) };

@@ -230,7 +230,8 @@ impl Informers {
         }
     }
 
-    /// Waits until the first list of every kind has arrived.
+    /// Waits until the first list of every kind except Secrets has arrived. One Secret that cannot be decrypted fails their list,
+    /// so only the controllers that need all of them wait for it.
     pub async fn synced(&self) {
         tokio::join!(
             self.deployments.synced(),
@@ -268,8 +269,6 @@ impl Informers {
             self.claim_templates.synced(),
             self.resource_slices.synced(),
             self.taint_rules.synced(),
-            self.token_secrets.synced(),
-            self.bootstrap_secrets.synced(),
             self.cluster_info.synced(),
             self.root_ca_config_maps.synced(),
             self.node_leases.synced(),
@@ -284,4 +283,20 @@ fn is_kind<K: Resource<DynamicType = ()>>(_: &Informer<K>, kind: &ApiResource) -
 /// Calls `handler` as described at [`Informers::on_metadata`].
 pub(crate) fn on_metadata<K: Cached>(informer: &Informer<K>, handler: impl Fn(&ObjectMeta, bool) + Send + 'static) {
     informer.on_change(move |delta| handler(delta.object().meta(), matches!(delta, Delta::Deleted(_))));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_client::testing::Server;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn controllers_start_although_secrets_cannot_be_listed() {
+        let (server, term) = (Server::default(), Supervisor::new());
+        server.fail_requests(Some(500));
+        let secrets = || Informer::<Secret>::start(Api::all(server.client()), WatchParams::default(), &term);
+        let informers = Informers { token_secrets: secrets(), bootstrap_secrets: secrets(), ..Informers::detached() };
+        assert!(tokio::time::timeout(Duration::from_secs(60), informers.synced()).await.is_ok());
+    }
 }

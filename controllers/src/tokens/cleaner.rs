@@ -33,6 +33,9 @@ pub(super) fn start(context: &Context) {
     worker::start(&queue, 1, &context.supervisor, move |_| {
         let (client, manager, informers) = (client.clone(), manager.clone(), Arc::clone(&informers));
         async move {
+            if !informers.token_secrets.is_synced() {
+                return Ok(Next::Retry);
+            }
             let maps: Api<ConfigMap> = Api::namespaced(client.clone(), TRACKING_NAMESPACE);
             let tracking = maps.get(TRACKING_NAME).await?;
             let since = tracking.data.as_ref().and_then(|data| data.get("since")?.parse().ok());
