@@ -139,8 +139,8 @@ impl Candidate {
                 outcome = tokio::time::timeout(RENEW_DEADLINE, self.attempt(false)) => match outcome {
                     Ok(Ok(Attempt::Held)) => return Some(began),
                     Ok(Ok(_)) => {}
-                    Ok(Err(error)) => tracing::debug!(lease = self.election.lease, %error, "failed to acquire the lease; retrying"),
-                    Err(_) => tracing::debug!(lease = self.election.lease, "timed out acquiring the lease; retrying"),
+                    Ok(Err(error)) => tracing::warn!(lease = self.election.lease, %error, "failed to acquire the lease; retrying"),
+                    Err(_) => tracing::warn!(lease = self.election.lease, "timed out acquiring the lease; retrying"),
                 }
             }
             pause(token, RETRY_PERIOD).await;

@@ -104,6 +104,20 @@ mod tests {
         Client::new(tower::service_fn(respond), "default")
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_lease_is_logged() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+        let _guard = tracing::subscriber::set_default(subscriber);
+        let server = api_client::testing::Server::default();
+        server.fail_requests(Some(403));
+        let leases = Api::namespaced(server.client(), "kube-system");
+        let election = Election { lease: "rejected", identity: "a".to_owned() };
+        let running = leader::run(leases, election, Supervisor::new().token().clone(), |_| std::future::ready(()));
+        assert!(tokio::time::timeout(Duration::from_secs(5), running).await.is_err());
+        assert!(std::fs::read_to_string(log.path()).unwrap().contains("failed to acquire the lease"));
+    }
+
     #[test]
     fn a_lease_is_written_while_the_threads_of_requests_are_busy_and_its_term_runs_on_them() {
         // Its tasks run only during `block_on`.
