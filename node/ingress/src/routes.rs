@@ -45,6 +45,7 @@ struct Host {
 struct Path {
     /// A prefix has no final slash.
     path: String,
+    normalized: Vec<u8>,
     is_exact: bool,
     target: Target,
 }
@@ -75,7 +76,7 @@ impl Routes {
             }
         }
         for host in routes.hosts.values_mut() {
-            host.paths.sort_by_key(|path| Reverse((path.is_exact, path.path.len())));
+            host.paths.sort_by_key(|path| Reverse((path.is_exact, path.normalized.len())));
         }
         routes
     }
@@ -83,11 +84,14 @@ impl Routes {
     /// Only the rules of the most specific host count, so that a rule for all hosts does not get requests for a known one.
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Target> {
         let host = for_host(&self.hosts, host)?;
-        let matches = |rule: &&Path| {
-            path.strip_prefix(&rule.path)
-                .is_some_and(|rest| rest.is_empty() || (!rule.is_exact && rest.starts_with('/')))
+        let normalized = normalize(path);
+        let Some(rule) = host.paths.iter().find(|rule| is_match(&normalized, &rule.normalized, rule.is_exact)) else {
+            return host.default.as_ref();
         };
-        host.paths.iter().find(matches).map(|rule| &rule.target).or(host.default.as_ref())
+        // The backend gets the original path and may not normalize it, so both forms must match.
+        let is_spelling = |other: &&Path| other.is_exact == rule.is_exact && other.normalized == rule.normalized;
+        let mut spellings = host.paths.iter().filter(is_spelling);
+        spellings.find(|rule| is_match(path.as_bytes(), rule.path.as_bytes(), rule.is_exact)).map(|rule| &rule.target)
     }
 
     fn add(&mut self, ingress: &Ingress) {
@@ -103,7 +107,7 @@ impl Routes {
             for rule in http.iter().flat_map(|http| &http.paths) {
                 let (path, is_exact) = (rule.path.as_deref().unwrap_or_default(), rule.path_type == "Exact");
                 let path = if is_exact { path } else { path.trim_end_matches('/') }.to_owned();
-                host.paths.push(Path { path, is_exact, target: target(&rule.backend) });
+                host.paths.push(Path { normalized: normalize(&path), path, is_exact, target: target(&rule.backend) });
             }
         }
         let mut secrets = HashMap::new();
@@ -131,6 +135,35 @@ pub(crate) fn for_host<'a, T>(entries: &'a HashMap<String, T>, host: &str) -> Op
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let wildcard = || entries.get(&format!("*.{}", host.split_once('.')?.1));
     entries.get(&host).or_else(wildcard).or_else(|| entries.get(""))
+}
+
+fn is_match(path: &[u8], rule: &[u8], is_exact: bool) -> bool {
+    path.strip_prefix(rule).is_some_and(|rest| rest.is_empty() || (!is_exact && rest.starts_with(b"/")))
+}
+
+/// The path as most backends read it: decoded, and without repeated slashes and `.` segments.
+fn normalize(path: &str) -> Vec<u8> {
+    let (mut normalized, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
+    while let Some((first, after)) = rest.split_first() {
+        let (byte, after) = split_escape(rest).unwrap_or((*first, after));
+        rest = after;
+        if byte == b'/' && normalized.ends_with(b"/.") {
+            normalized.pop();
+        } else if byte != b'/' || !normalized.ends_with(b"/") {
+            normalized.push(byte);
+        }
+    }
+    if normalized.ends_with(b"/.") {
+        normalized.pop();
+    }
+    normalized
+}
+
+/// Decodes a leading `%XX`, and also returns the bytes after it.
+fn split_escape(text: &[u8]) -> Option<(u8, &[u8])> {
+    let [b'%', high, low, rest @ ..] = text else { return None };
+    let byte = char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?;
+    Some((u8::try_from(byte).ok()?, rest))
 }
 
 /// The number of rules, paths and TLS hosts.

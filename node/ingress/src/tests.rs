@@ -64,6 +64,38 @@ fn the_most_specific_host_and_path_of_the_oldest_ingress_win() {
 }
 
 #[test]
+fn another_spelling_of_a_path_does_not_bypass_its_rule() {
+    let rules = [
+        rule("a.test", "Prefix", "/", "app"),
+        rule("a.test", "Prefix", "/admin", "guard"),
+        rule("a.test", "Exact", "/v1/metrics/", "guard"),
+        rule("a.test", "Prefix", "/a%20b", "escaped"),
+        rule("a.test", "Prefix", "/~joe", "plain"),
+        rule("a.test", "Prefix", "/%7Ejoe", "escaped"),
+    ];
+    let ingress = json!({"metadata": {"namespace": "n"}, "spec": {"rules": rules}});
+    let routes = Routes::new(vec![from_value(ingress).unwrap()]);
+    for (path, wanted) in [
+        ("/%61dmin", ""),
+        ("//admin", ""),
+        ("/./%2e/admin/x", ""),
+        ("/admin%2Fx", ""),
+        ("/v1//metrics/", ""),
+        ("/v1/metrics/.", ""),
+        ("/v1/metrics/", "guard"),
+        ("/admin//a%2Fb", "guard"),
+        ("/a%20b/c", "escaped"),
+        ("/~joe/c", "plain"),
+        ("/%7Ejoe/c", "escaped"),
+        ("/.admin", "app"),
+        ("/%2561dmin", "app"),
+        ("//x/%ff%zz%", "app"),
+    ] {
+        assert_eq!(routes.find("a.test", path).map_or("", |target| &target.service.name), wanted, "{path}");
+    }
+}
+
+#[test]
 fn a_newer_ingress_does_not_replace_the_wildcard_certificate_of_a_host() {
     let ingress = |year: u16, host: &str, secret: &str| {
         let metadata = json!({"namespace": "n", "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
