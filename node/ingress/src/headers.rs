@@ -70,9 +70,10 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// True for the headers that backends expect from a proxy, not from its clients. CGI reads `_` as `-`, and `Proxy` as `HTTP_PROXY`.
+/// True for the headers that backends expect from a proxy, not from its clients. CGI reads `Proxy` as `HTTP_PROXY`, and `_` as `-`.
+/// PHP also reads `.` as `-`, and some servers all punctuation.
 fn is_trusted(name: &HeaderName) -> bool {
-    let name = name.as_str().replace('_', "-");
+    let name = name.as_str().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     name.starts_with("x-forwarded-") || ["forwarded", "proxy", "x-real-ip"].contains(&name.as_str())
 }
 
@@ -85,6 +86,14 @@ fn is_plain_path(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headers_of_proxies_are_recognized_with_any_separator() {
+        for name in ["x.forwarded.prefix", "x_forwarded~for", "x-real.ip"] {
+            assert!(is_trusted(&HeaderName::from_static(name)), "{name}");
+        }
+        assert!(!is_trusted(&HeaderName::from_static("x.request.id")));
+    }
 
     #[test]
     fn only_the_first_names_of_a_long_connection_header_are_removed() {
