@@ -28,7 +28,7 @@ pub struct Archive {
     hash: [u8; 32],
     manifest: Option<Manifest>,
     meta: Meta,
-    /// Lowest revision of a change that is kept.
+    /// Lowest revision of a change that is kept, or the current revision if there is none.
     first: i64,
 }
 
@@ -62,10 +62,11 @@ impl Archive {
         let manifest = read_manifest(&reader)?;
         let changes = reader.bucket(KEY_BUCKET)?.ok_or_else(|| invalid("it has no keys".into()))?;
         let edge = |last| reader.edge_key(&changes, last)?.map(|key| parse_revision(&key)).transpose();
-        let [first, last] = [edge(false)?, edge(true)?].map(|edge| edge.map_or(0, |(revision, _)| revision.main));
+        let [first, last] = [edge(false)?, edge(true)?].map(|edge| edge.map(|(revision, _)| revision.main));
         let compacted = read_compaction(&reader)?;
         // As in etcd: a compaction may have deleted the last change.
-        let meta = Meta { revision: last.max(compacted).max(1), compacted };
+        let meta = Meta { revision: last.unwrap_or(0).max(compacted).max(1), compacted };
+        let first = first.unwrap_or(meta.revision);
         // An etcd that was restored from a backup keeps its manifest and files, and goes on writing.
         let manifest = manifest.filter(|manifest| manifest.revision == meta.revision);
         Ok(Self { reader, changes, bytes, hash, manifest, meta, first })
@@ -101,7 +102,7 @@ impl Archive {
         self.manifest.as_ref().map(|manifest| manifest.cluster_version)
     }
 
-    /// Lowest revision of a change that is kept.
+    /// Lowest revision of a change that is kept, or the current revision if there is none.
     pub(super) fn first_revision(&self) -> i64 {
         self.first
     }

@@ -69,11 +69,12 @@ impl Origin {
     /// # Errors
     /// The revisions cannot be raised so far.
     pub fn new(archive: &Archive, raise: Option<i64>) -> Result<Self, RestoreError> {
-        let age = archive.manifest().map_or(UNKNOWN_AGE, |manifest| {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            now.saturating_sub(Duration::from_secs(manifest.created_unix_seconds))
-        });
-        let raise = raise.unwrap_or_else(|| default_raise(archive.first_revision(), archive.revision(), age));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let age = archive
+            .manifest()
+            .map_or(UNKNOWN_AGE, |manifest| now.saturating_sub(Duration::from_secs(manifest.created_unix_seconds)));
+        let (first, last) = (archive.first_revision(), archive.revision());
+        let raise = raise.unwrap_or_else(|| default_raise(first, last, age).max(raise_to_clock(last, now)));
         if raise < 1 || archive.revision().checked_add(raise).is_none() {
             return Err(RestoreError::Raise(raise));
         }
@@ -116,6 +117,12 @@ impl FromStr for Origin {
 fn default_raise(first: i64, last: i64, age: Duration) -> i64 {
     let written = i64::try_from(age.as_secs()).unwrap_or(i64::MAX).saturating_mul(WRITES_PER_SECOND_MAX);
     last.saturating_sub(first).saturating_add(written).saturating_add(RAISE_MIN)
+}
+
+/// Raises the current revision to the Unix time in microseconds, which is below 2^53 until the year 2255. A backup has no record of
+/// later restores, so only the clock keeps this one above them.
+fn raise_to_clock(last: i64, now: Duration) -> i64 {
+    i64::try_from(now.as_micros()).unwrap_or(0).saturating_sub(last)
 }
 
 /// Makes the data directory of one member, which must not exist. The caller syncs it and moves it to its place.

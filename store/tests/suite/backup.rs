@@ -354,3 +354,32 @@ async fn backups_and_exports_have_a_storage_version() {
         assert!(file.windows(row.len()).any(|window| window == row));
     }
 }
+
+/// Clients keep the revisions of the first restore. A watch from a future revision gets neither events nor an error.
+#[tokio::test]
+async fn the_restore_of_a_newer_backup_continues_above_that_of_an_older_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let (member, older) = member_with_backup(&folder).await;
+    let newer = folder.path().join("newer");
+    save(&member, &newer).await;
+    member.shut_down().await;
+    let archive = Archive::open(&older).unwrap();
+    let a_week_old = Origin::new(&archive, Some(7 * 86_400 * 100_000)).unwrap();
+    let first = restore(&archive, &single(&folder.path().join("first")), a_week_old).unwrap();
+    let second = restore_single(&newer, &folder.path().join("second"));
+    assert!(second.revision > first.revision, "{first:?} {second:?}");
+}
+
+#[tokio::test]
+async fn restores_of_an_empty_store_do_not_double_its_revision() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut revisions = Vec::new();
+    for (old, new) in [("a", "b"), ("b", "c")] {
+        let data_dir = folder.path().join(old);
+        let (member, backup) = (start_single(&data_dir).await, data_dir.with_extension("backup"));
+        save(&member, &backup).await;
+        member.shut_down().await;
+        revisions.push(restore_single(&backup, &folder.path().join(new)).revision);
+    }
+    assert!((revisions[0] + 1..2 * revisions[0]).contains(&revisions[1]), "{revisions:?}");
+}
