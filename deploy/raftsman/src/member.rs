@@ -198,7 +198,8 @@ impl Common {
                     survivor.name, survivor.restored.keys
                 );
                 println!("the old data is in {}", survivor.old_data.display());
-                println!("the other servers are shut out: delete their data directories, and let them join again");
+                println!("the other servers are shut out: stop them, empty their data directories, and join again");
+                println!("keep their folders node, images and backups: node has the files of local volumes");
             }
         }
         Ok(())

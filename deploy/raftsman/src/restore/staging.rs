@@ -15,6 +15,8 @@ const PARTIAL: &str = ".restoring";
 const COMPLETE: &str = ".restored";
 /// An empty ext4 file system has this directory.
 const LOST_AND_FOUND: &str = "lost+found";
+/// Folders of a server that no backup contains. `node` has its local volumes and the records of its running containers.
+const KEPT: [&str; 3] = ["node", "images", "backups"];
 
 /// A directory under construction, removed unless it is committed.
 pub(crate) struct Staging {
@@ -32,8 +34,8 @@ impl Staging {
     pub(crate) fn begin(target: &Path) -> Result<Self> {
         if move_up(target)? {
             bail!(
-                "{} holds the data of an earlier restore, which was interrupted and is complete now: start it, or delete the \
-                 directory to restore again",
+                "{} holds the data of an earlier restore, which was interrupted and is complete now: start it, or move that \
+                 data away to restore again",
                 target.display()
             );
         }
@@ -126,9 +128,10 @@ fn check_empty(target: &Path) -> Result<()> {
     };
     for entry in entries {
         let name = entry.with_context(failed)?.file_name();
-        if name != PARTIAL && name != LOST_AND_FOUND {
+        if name != PARTIAL && name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
             bail!(
-                "{} is not empty: stop the server that uses it and move its content away, or restore to another directory",
+                "{} is not empty: stop the server that uses it and move its content away, except for the folders node, \
+                 images and backups",
                 target.display()
             );
         }
@@ -232,5 +235,19 @@ mod tests {
         assert!(finish(folder.path()).is_err_and(|error| error.to_string().contains("not finished")));
         fs::create_dir(folder.path().join("store")).unwrap();
         assert!(!finish(folder.path()).unwrap(), "a server that has its own data still starts");
+    }
+
+    #[test]
+    fn volumes_images_and_backups_stay_in_place_during_a_restore() {
+        let folder = tempfile::tempdir().unwrap();
+        let kept = ["node/storage/pvc-1", "images", "backups"].map(|name| folder.path().join(name));
+        kept.iter().for_each(|path| fs::create_dir_all(path).unwrap());
+        drop(Staging::begin(folder.path()).unwrap());
+        let staging = Staging::begin(folder.path()).unwrap();
+        assert!(finish(folder.path()).is_err(), "a server would begin an empty cluster");
+        fs::create_dir(staging.path().join("store")).unwrap();
+        staging.commit().unwrap();
+        assert_eq!(names(folder.path()), ["backups", "images", "node", "store"]);
+        assert!(kept.iter().all(|path| path.exists()));
     }
 }
