@@ -143,7 +143,8 @@ async fn respond(mut client: UnixStream, keys: &Keys, api: &Handle) -> Result<()
 }
 
 async fn reencrypt(keys: &Keys, api: &Handle) -> Result<Vec<Resource>> {
-    keys.refresh()?;
+    // After a success, the operator removes the old key.
+    keys.require_current()?;
     let done = api.reencrypt().await?;
     let resources = done.into_iter().map(|(resource, done)| Resource {
         resource,

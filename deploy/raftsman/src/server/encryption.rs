@@ -67,8 +67,17 @@ impl Keys {
     ///
     /// # Errors
     /// The file is invalid; the old keys stay in use.
-    pub(crate) fn refresh(&self) -> Result<bool> {
+    fn refresh(&self) -> Result<bool> {
         if self.is_reloaded { self.read() } else { Ok(false) }
+    }
+
+    /// As [`Self::refresh`], but also fails if the file has a change that only a restart would load.
+    pub(crate) fn require_current(&self) -> Result<()> {
+        let Some(file) = self.file.as_ref().filter(|_| !self.is_reloaded) else { return self.refresh().map(drop) };
+        let found = files::read_private(file)?;
+        let is_loaded = self.content.lock().unwrap_or_else(PoisonError::into_inner).as_ref() == Some(&found);
+        ensure!(is_loaded, "{} has changed, but the old keys are in use: restart all servers first", file.display());
+        Ok(())
     }
 
     fn read(&self) -> Result<bool> {
@@ -289,5 +298,25 @@ mod tests {
         let file = folder.path().join("keys.yaml");
         files::write_private(&file, b"").unwrap();
         assert!(open(folder.path(), &format!("encryption-provider-config = {file:?}"), 1).await.is_err());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn reencrypt_fails_if_the_server_has_not_loaded_the_changed_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("keys.yaml");
+        files::write_private(&file, generate().as_bytes()).unwrap();
+        let mut config = config(&folder.path().join("data"));
+        config.encryption.file = Some(file.clone());
+        let stages = Stages::default();
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        let reencrypt = || {
+            let data_dir = config.data_dir.clone();
+            tokio::task::spawn_blocking(move || crate::reencrypt::request(&data_dir))
+        };
+        reencrypt().await.unwrap().unwrap();
+        files::write_private(&file, generate().as_bytes()).unwrap();
+        let outcome = reencrypt().await.unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        assert!(outcome.unwrap_err().to_string().contains("restart"));
     }
 }
