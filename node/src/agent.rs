@@ -10,6 +10,7 @@ mod statics;
 
 use crate::container_setup::ContainerSetup;
 use crate::events::Recorder;
+use crate::locks::Locks;
 use crate::logs::rotation;
 use crate::node::heartbeat::{Heartbeat, long_delay};
 use crate::node::object::Machine;
@@ -39,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify, broadcast, watch};
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard, broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 const HEARTBEAT: TaskKind = TaskKind { name: "node heartbeat", on_error: OnError::Log };
@@ -239,6 +240,8 @@ struct Pods {
     supervisor: Supervisor,
     /// By pod UID.
     workers: BTreeMap<String, Handle>,
+    /// One lock per pod UID. A worker holds it until it ends, which can be long after its pod has left `workers`.
+    running: Locks,
     /// The pods in the initial list of the watch, while the list arrives.
     listed: Vec<Decoded>,
     /// UIDs of pods that could never be decoded. They have no worker, but their containers from an earlier run are no orphans.
@@ -264,8 +267,8 @@ impl Pods {
             let (client, views) = (shared.client.clone(), statics.view.subscribe());
             spawn(&supervisor, MIRRORS, move || mirror::run(client.clone(), views.clone()));
         }
-        let (workers, undecoded) = (BTreeMap::new(), BTreeSet::new());
-        Self { shared, node, statics, supervisor, workers, listed: Vec::new(), undecoded, orphans }
+        let (workers, running, undecoded) = (BTreeMap::new(), Locks::default(), BTreeSet::new());
+        Self { shared, node, statics, supervisor, workers, running, listed: Vec::new(), undecoded, orphans }
     }
 
     /// The watch is renewed after each `timeout`.
@@ -370,6 +373,7 @@ impl Pods {
                 let (sender, receiver) = watch::channel(pod);
                 let removed = CancellationToken::new();
                 let handle = Handle { pod: sender, wake: Arc::clone(&wake), removed: removed.clone() };
+                let turn = self.worker_turn(&key);
                 self.workers.insert(key, handle);
                 let (shared, token) = (Arc::clone(&self.shared), self.supervisor.token().clone());
                 self.supervisor.spawn(WORKER, async move {
@@ -378,11 +382,28 @@ impl Pods {
                         Worker::new(shared, receiver.clone(), rejection.clone(), wake, removed.clone())
                             .run(token.clone())
                     };
-                    keep_running(WORKER, &token, make).await;
+                    if let Some(_lock) = token.run_until_cancelled(turn).await {
+                        keep_running(WORKER, &token, make).await;
+                    }
                     Ok::<(), Infallible>(())
                 });
             }
         }
+    }
+
+    /// Waits until nothing removes the containers and folders of this UID, and returns the lock for its new worker. The restore of a
+    /// backup brings deleted pods back with their UIDs.
+    fn worker_turn(&self, uid: &str) -> BoxFuture<'static, OwnedMutexGuard<()>> {
+        let busy = self.orphans.as_ref().filter(|orphans| !orphans.cancel_removal(uid));
+        let attempt = busy.map(|orphans| orphans.end_of_attempt(uid));
+        let lock = self.running.lock(uid.to_owned());
+        Box::pin(async move {
+            let lock = lock.await;
+            if let Some(attempt) = attempt {
+                attempt.await;
+            }
+            lock
+        })
     }
 
     /// Checks if a new pod can run on this node; see [`admission`]. A pod that already has container statuses was

@@ -104,6 +104,12 @@ impl Orphans {
         });
         self.attempts.lock(uid.to_owned()).now_or_never().is_some()
     }
+
+    /// Waits for the end of a running attempt to remove the pod.
+    pub(super) fn end_of_attempt(&self, uid: &str) -> impl Future<Output = ()> + Send + use<> {
+        let lock = self.attempts.lock(uid.to_owned());
+        async move { drop(lock.await) }
+    }
 }
 
 /// Waits for the result of a search. Never returns for simulated nodes, which have no orphans.

@@ -541,3 +541,37 @@ async fn a_node_links_and_removes_only_its_own_logs_in_a_shared_folder() {
     until(|| file_names(&folder.path().join("node/logs")).is_empty()).await;
     assert_eq!([file_names(&pods), file_names(&links)], [["a_other_2"]; 2]);
 }
+
+/// The restore of a backup brings deleted pods back with their UIDs.
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_returns_during_its_removal_keeps_its_new_files() {
+    for is_orphan in [false, true] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let volume = folder.path().join("pods/p/volumes/kubernetes.io~empty-dir/v");
+        std::fs::create_dir_all(&volume).unwrap();
+        run_containers(&runtime, "p", &["c"], "web").await;
+        runtime.inject("remove_pod_sandbox", Fault::Takes(Duration::from_secs(30)));
+        let api = match is_orphan {
+            true => FakeApi::new([("nodes", node())]),
+            false => FakeApi::new([("nodes", node()), ("pods", pod.clone())]),
+        };
+        let (options, supervisor) = (options(folder.path()).0, Supervisor::new());
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        if !is_orphan {
+            until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+            api.remove("pods", pod.clone());
+        }
+        until(|| runtime.was_called("remove_pod_sandbox")).await;
+        api.change("pods", pod);
+        until(|| runtime.was_called("run_pod_sandbox")).await;
+        let file = volume.join("new");
+        std::fs::write(&file, "").unwrap();
+        // The paused clock advances only when no work is left.
+        let removed = tokio::time::timeout(Duration::from_secs(60), until(|| !file.exists())).await;
+        assert!(removed.is_err(), "orphan: {is_orphan}");
+        supervisor.shut_down();
+    }
+}
