@@ -26,11 +26,17 @@ pub(crate) fn create_private_folder(path: &Path) -> Result<()> {
 
 /// Like [`create_private_folder`], but also for file systems that give folders another owner, such as NFS with `root_squash`.
 pub(crate) fn create_folder_of_any_owner(path: &Path) -> Result<()> {
+    let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists()).count();
     DirBuilder::new()
         .recursive(true)
         .mode(PRIVATE_FOLDER_MODE)
         .create(path)
-        .with_context(|| format!("cannot create {}", path.display()))
+        .with_context(|| format!("cannot create {}", path.display()))?;
+    for folder in path.ancestors().take(missing) {
+        // Makes the new name durable. A parent that this user may write but not read must not prevent a start.
+        let _ = File::open(folder.join("..")).and_then(|parent| parent.sync_all());
+    }
+    Ok(())
 }
 
 /// Checks that no other user has prepared an existing path in a shared directory such as `/tmp`. That user could read and replace

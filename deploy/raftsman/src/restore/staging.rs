@@ -112,6 +112,8 @@ fn move_up(data_dir: &Path) -> Result<bool> {
         for entry in entries {
             fs::rename(entry.path(), data_dir.join(entry.file_name()))?;
         }
+        // The new names must be durable before the folder with the old ones is removed.
+        File::open(data_dir)?.sync_all()?;
         fs::remove_dir(&complete)?;
         File::open(data_dir)?.sync_all()
     });
