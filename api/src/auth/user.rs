@@ -12,6 +12,8 @@ pub const ANONYMOUS: &str = "system:anonymous";
 pub const MASTERS: &str = "system:masters";
 /// The group of all nodes.
 pub const NODES: &str = "system:nodes";
+/// The user name of the controllers for load balancers, Ingresses and NetworkPolicies.
+pub const NETWORK_CONTROLLER: &str = "system:raftsman-network-controller";
 /// Prefix of the user names of kubelets.
 const NODE_PREFIX: &str = "system:node:";
 

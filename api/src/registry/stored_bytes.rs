@@ -3,7 +3,7 @@
 //! Deletions are not checked. "Stored objects" in ARCHITECTURE.md lists the other exceptions.
 
 use super::{Cx, Kind, Part};
-use crate::auth::user::{MASTERS, UserInfo};
+use crate::auth::user::{MASTERS, NETWORK_CONTROLLER, UserInfo};
 use api_machinery::status::{Cause, STORED_BYTES_EXCEEDED, Status};
 use api_machinery::{codec, meta};
 use api_storage::Storage;
@@ -175,7 +175,7 @@ fn is_controller(user: &UserInfo) -> bool {
     matches!(
         user.owner(),
         "system:kube-scheduler"
-            | "system:raftsman-network-controller"
+            | NETWORK_CONTROLLER
             | "system:kube-controller-manager"
             | "system:serviceaccount:kube-system"
     )

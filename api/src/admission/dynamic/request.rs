@@ -2,6 +2,8 @@
 
 use super::GROUP;
 use super::config::Config;
+use crate::auth::authz::node::LEASE_NAMESPACE;
+use crate::auth::user::NETWORK_CONTROLLER;
 use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
@@ -51,7 +53,7 @@ impl<'a> Request<'a> {
         operation: Operation<'a>,
     ) -> Option<Self> {
         let config = registry.dynamic_admission().config()?;
-        let http = cx.request.filter(|_| !is_exempt(kind))?;
+        let http = cx.request.filter(|_| !is_exempt(kind) && !is_resolved_network_policy(kind, cx))?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
         Some(Self { registry, config, cx, http, kind, requested, operation })
     }
@@ -125,6 +127,12 @@ impl<'a> Request<'a> {
 fn is_exempt(kind: &Kind) -> bool {
     kind.custom().is_none()
         && matches!(kind.info.group.as_str(), GROUP | "authentication.k8s.io" | "authorization.k8s.io")
+}
+
+/// True if the network controller writes a ConfigMap from which nodes read a NetworkPolicy. After a rejection, also by a webhook that
+/// is down, pods would run without isolation.
+fn is_resolved_network_policy(kind: &Kind, cx: &Cx<'_>) -> bool {
+    cx.user.name == NETWORK_CONTROLLER && cx.namespace == LEASE_NAMESPACE && kind.key() == ("", "configmaps")
 }
 
 /// Removes the fields that Go omits.

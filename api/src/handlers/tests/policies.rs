@@ -288,3 +288,18 @@ async fn a_first_policy_that_is_added_during_a_create_sees_the_owners() {
         reply.expect(201);
     }
 }
+
+#[tokio::test]
+async fn a_policy_for_config_maps_does_not_block_resolved_network_policies() {
+    const RESOLVED: &str = "/api/v1/namespaces/kube-node-lease/configmaps";
+    let mut server = Server::start().await;
+    server.require("configmaps", "false").await;
+    server.post(RESOLVED, &map("m")).await.expect(422);
+
+    server.user = Arc::new(UserInfo::new("system:raftsman-network-controller", Vec::<String>::new()));
+    server.post(MAPS, &map("m")).await.expect(422);
+    server.post(RESOLVED, &map("m")).await.expect(201);
+    let path = format!("{RESOLVED}/m");
+    server.patch(&path, "merge-patch", &json!({"data": {"k": "new"}})).await.expect(200);
+    server.delete(&path).await.expect(200);
+}
