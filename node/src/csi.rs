@@ -51,9 +51,10 @@ pub(crate) struct Csi {
 
 impl Csi {
     pub(crate) fn new(client: Client, root: PathBuf, node_name: String) -> Self {
-        let records = Record::of_node(&root);
-        let records = records.inspect_err(|error| tracing::warn!(%error, "failed to list the CSI volumes in use"));
-        let attached = records.into_iter().flatten().filter(|record| record.is_attached);
+        let records = Record::of_node(&root).into_iter().filter_map(|record| {
+            record.inspect_err(|error| tracing::warn!(%error, "failed to list some CSI volumes in use")).ok()
+        });
+        let attached = records.filter(|record| record.is_attached);
         let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
         Self { client, root, node_name, drivers: Mutex::default(), locks: Locks::default(), in_use }
     }
@@ -65,7 +66,8 @@ impl Csi {
     /// Releases all volumes of a pod.
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
         let (root, uid) = (self.root.clone(), uid.to_owned());
-        let mut records = blocking(move || Record::of_pod(&root, &uid)).await.map_err(shown)?;
+        let mut records: Vec<Record> =
+            blocking(move || Record::of_pod(&root, &uid).into_iter().collect()).await.map_err(shown)?;
         records.sort_by_cached_key(Record::unique_name);
         for (index, record) in records.iter().enumerate() {
             let is_last = records.get(index + 1).is_none_or(|next| next.unique_name() != record.unique_name());
@@ -101,7 +103,7 @@ impl Csi {
     /// True if the volume has another record. Reads the records of all pods.
     async fn is_shared(&self, record: &Record) -> Result<bool, String> {
         let root = self.root.clone();
-        let all = blocking(move || Record::of_node(&root)).await.map_err(shown)?;
+        let all: Vec<Record> = blocking(move || Record::of_node(&root).into_iter().collect()).await.map_err(shown)?;
         Ok(all.iter().any(|other| other != record && other.handle == record.handle && other.driver == record.driver))
     }
 

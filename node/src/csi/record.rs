@@ -34,22 +34,27 @@ pub(crate) fn published_path(root: &Path, uid: &str, name: &str) -> Option<PathB
 }
 
 impl Record {
-    pub(super) fn of_node(root: &Path) -> io::Result<Vec<Self>> {
-        let mut all = Vec::new();
-        for uid in names(&pod_folder(root, ""))? {
-            all.extend(Self::of_pod(root, &uid)?);
+    /// The records of all pods, and an error for each file or folder that cannot be read.
+    pub(super) fn of_node(root: &Path) -> Vec<io::Result<Self>> {
+        match names(&pod_folder(root, "")) {
+            Ok(uids) => uids.iter().flat_map(|uid| Self::of_pod(root, uid)).collect(),
+            Err(error) => vec![Err(error)],
         }
-        Ok(all)
     }
 
-    pub(super) fn of_pod(root: &Path, uid: &str) -> io::Result<Vec<Self>> {
-        let (folder, mut all) = (volume_folder(root, uid, KIND, ""), Vec::new());
-        for name in names(&folder)? {
-            if let Some(bytes) = if_present(fs::read(folder.join(name).join(FILE)))? {
-                all.push(serde_json::from_slice(&bytes)?);
+    pub(super) fn of_pod(root: &Path, uid: &str) -> Vec<io::Result<Self>> {
+        let folder = volume_folder(root, uid, KIND, "");
+        match names(&folder) {
+            Ok(volumes) => {
+                volumes.iter().filter_map(|name| Self::read(&folder.join(name).join(FILE)).transpose()).collect()
             }
+            Err(error) => vec![Err(error)],
         }
-        Ok(all)
+    }
+
+    fn read(path: &Path) -> io::Result<Option<Self>> {
+        let parsed = fs::read(path).and_then(|bytes| serde_json::from_slice::<Self>(&bytes).map_err(io::Error::from));
+        if_present(parsed).map_err(|error| io::Error::other(format!("failed to read {}: {error}", path.display())))
     }
 
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {

@@ -202,3 +202,17 @@ async fn a_secret_reference_cannot_change_the_request() {
         assert_eq!(csi.secrets(Some(&reference)).await.is_ok(), is_found, "{namespace} {name}");
     }
 }
+
+#[tokio::test]
+async fn a_damaged_record_does_not_hide_the_other_volumes_in_use() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+    for uid in ["a", "b"] {
+        let folder = root.path().join(format!("pods/{uid}/volumes/kubernetes.io~csi/damaged"));
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("vol_data.json"), "").unwrap();
+    }
+    let restarted = Csi::new(node.api.client(), root.path().to_owned(), "n1".into());
+    assert!(restarted.in_use().borrow().contains(IN_USE));
+}
