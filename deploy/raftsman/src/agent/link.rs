@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::BoxError;
 
@@ -23,6 +24,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The same for tunnels. It is longer because it also expires while a user reads no output, for example in a pager.
 const TUNNEL_WRITE_TIMEOUT: Duration = Duration::from_secs(295);
+/// Longest wait for the headers of a response. API servers end a request after 60 s. Behind a load balancer, a frozen server still
+/// acknowledges data, and the probes can reach another one.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(70);
+/// Longest wait for the next part of a response. The agent's watches last at most 290 s.
+const BODY_TIMEOUT: Duration = Duration::from_secs(300);
 const ABANDONED: &str = "the API server does not respond; connecting again";
 
 /// The agent's connections to the API servers. Clones share them.
@@ -65,9 +71,9 @@ impl Link {
             let server = state.server.clone();
             let (client, abandoned) = (state.client(server, identity), state.abandoned.clone());
             async move {
-                let response = abandoned.run_until_cancelled(client?.send(request)).await.ok_or(ABANDONED)??;
+                let response = wait_for(client?.send(request), HEADERS_TIMEOUT, &abandoned).await??;
                 let next = |(mut body, abandoned): (Body, CancellationToken)| async move {
-                    let frame = abandoned.run_until_cancelled(body.frame()).await.ok_or(ABANDONED)?.transpose()?;
+                    let frame = wait_for(body.frame(), BODY_TIMEOUT, &abandoned).await?.transpose()?;
                     Ok::<_, BoxError>(frame.map(|frame| (frame, (body, abandoned))))
                 };
                 Ok::<_, BoxError>(response.map(|body| StreamBody::new(stream::try_unfold((body, abandoned), next))))
@@ -142,10 +148,16 @@ impl State {
     }
 }
 
+/// Waits for a part of a response. Fails after `limit`, or when the agent leaves the server.
+async fn wait_for<F: Future>(part: F, limit: Duration, abandoned: &CancellationToken) -> Result<F::Output, BoxError> {
+    abandoned.run_until_cancelled(timeout(limit, part)).await.and_then(Result::ok).ok_or_else(|| ABANDONED.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use rustix::net::sockopt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tower::ServiceExt;
 
     #[tokio::test]
@@ -157,5 +169,31 @@ mod tests {
         assert!(sockopt::socket_keepalive(&socket).unwrap());
         assert!(sockopt::tcp_keepidle(&socket).unwrap() < Duration::from_secs(20));
         assert_eq!(sockopt::tcp_user_timeout(&socket).unwrap(), 20_000);
+    }
+
+    #[tokio::test]
+    async fn requests_to_a_frozen_server_fail() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut config = Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
+        config.accept_invalid_certs = true;
+        let client = Link::new(config).client(Identity::Node);
+        let send = || client.send(Request::get("/").body(Body::empty()).unwrap());
+        let freeze_after = async |output: &str| {
+            let (mut connection, _) = listener.accept().await.unwrap();
+            connection.read_u8().await.unwrap();
+            connection.write_all(output.as_bytes()).await.unwrap();
+            connection
+        };
+        let (response, _first) = tokio::join!(send(), freeze_after("HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"));
+        let mut headers = Box::pin(send());
+        let _second = tokio::select! {
+            connection = freeze_after("") => connection,
+            _ = &mut headers => panic!("the request ended before it arrived"),
+        };
+        tokio::time::pause();
+        let body = response.unwrap().into_body().collect_bytes();
+        assert!(tokio::time::timeout(Duration::from_secs(120), headers).await.unwrap().is_err());
+        assert!(tokio::time::timeout(Duration::from_secs(600), body).await.unwrap().is_err());
     }
 }
