@@ -1,7 +1,6 @@
 //! Copies bytes between a client and a backend, and ends both connections without losing output.
 
 use parking_lot::Mutex;
-use rustix::net::sockopt;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -15,8 +14,6 @@ pub(crate) const PIECE_BYTES: usize = 16 * 1024;
 const LINGER: Duration = Duration::from_secs(5 * 60);
 /// A session ends if the backend accepts no input for this time (kubelet: `streamingConnectionIdleTimeout`).
 const STALLED_MAX: Duration = Duration::from_secs(4 * 60 * 60);
-/// Silence after which TCP checks that the peer still exists (kube-apiserver's value).
-const KEEPALIVE: Duration = Duration::from_secs(3 * 60);
 
 /// A byte stream in both directions.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -43,8 +40,7 @@ impl Stall {
 /// The socket is closed.
 pub fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
-    Ok(sockopt::set_socket_keepalive(socket, true)?)
+    daemon::keepalive::enable(socket)
 }
 
 /// Copies bytes in both directions until the client closes its connection, or has got all output of the backend.

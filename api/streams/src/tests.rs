@@ -221,3 +221,15 @@ fn only_the_first_names_of_a_long_connection_header_are_looked_up() {
     let all = map(&[("connection", listed.as_str()), ("x", "1"), ("y", "2"), ("upgrade", "h2c")]);
     assert_eq!(headers::end_to_end(&all), map(&[("y", "2")]));
 }
+
+#[tokio::test]
+async fn the_kernel_ends_an_idle_connection_to_a_lost_machine_within_three_minutes() {
+    use rustix::net::sockopt;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    crate::configure(&socket).unwrap();
+    assert!(sockopt::socket_keepalive(&socket).unwrap());
+    let probing = sockopt::tcp_keepintvl(&socket).unwrap() * sockopt::tcp_keepcnt(&socket).unwrap();
+    let total = sockopt::tcp_keepidle(&socket).unwrap() + probing;
+    assert!(total.as_secs() <= 180, "{total:?}");
+}

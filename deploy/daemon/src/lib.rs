@@ -10,6 +10,7 @@ pub mod descriptors;
 pub mod frames;
 pub mod gather;
 pub mod hop_by_hop;
+pub mod keepalive;
 pub mod logs;
 pub mod metrics;
 pub mod resolver;
