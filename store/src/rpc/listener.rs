@@ -244,6 +244,7 @@ async fn begin(
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
     stream.set_nodelay(true)?;
+    daemon::keepalive::enable(&stream)?;
     let Some((tls, mut handshake)) = tls else {
         return connection::serve(AuthorityShim::new(stream), protocols, limits, service, stop).await;
     };
@@ -348,5 +349,31 @@ mod tests {
         let mut new = handshakes.take(client);
         assert_eq!(stalled.iter_mut().map(has_ended).collect::<Vec<_>>(), [true, false, false]);
         assert!(!has_ended(&mut new));
+    }
+
+    #[derive(Clone)]
+    struct Unused;
+
+    impl Service for Unused {
+        fn handle(&self, _: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+            unreachable!("the test sends no request")
+        }
+
+        fn serve(&self, _: Exchange) -> BoxFuture<'static, ()> {
+            unreachable!("the test sends no request")
+        }
+    }
+
+    #[tokio::test]
+    async fn accepted_connections_have_tcp_keepalive() {
+        use rustix::net::sockopt;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let (socket, stop) = (stream.as_fd().try_clone_to_owned().unwrap(), CancellationToken::new());
+        stop.cancel();
+        begin(stream, None, None, Protocols::Http2, ConnectionLimits::default(), Unused, stop).await.unwrap();
+        assert!(sockopt::socket_keepalive(&socket).unwrap());
+        assert!(sockopt::tcp_keepidle(&socket).unwrap() <= Duration::from_secs(60));
     }
 }
