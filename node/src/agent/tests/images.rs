@@ -1,4 +1,4 @@
-//! Access to private images, and removal of unused ones.
+//! Access to private images, images as volumes, and removal of unused ones.
 
 use super::*;
 use crate::testing::plugin::{Plugin, respond};
@@ -214,5 +214,32 @@ async fn a_private_image_is_pulled_while_images_cannot_be_listed() {
         pod["spec"]["containers"][0]["image"] = json!(image);
         api.change("pods", pod);
         assert_eq!(outcome_without_pull(&api, namespace).await, wanted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_mount_of_an_image_volume_is_repeated() {
+    use crate::volumes::{mounts, volume_folder};
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounts need root");
+    }
+    for is_complete in [true, false] {
+        let (root, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        pod["spec"]["volumes"] = json!([{"name": "i", "image": {"reference": "web"}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "i", "mountPath": "/i"}]);
+        let folder = volume_folder(root.path(), "p", "image", "i");
+        std::fs::create_dir_all(&folder).unwrap();
+        mounts::memory(&folder, 0o700, None, None).unwrap();
+        if is_complete {
+            std::fs::write(folder.with_added_extension("id"), "web").unwrap();
+        }
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+        let options = options(root.path()).0;
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| !runtime.created().is_empty()).await;
+        supervisor.shut_down();
+        mounts::unmount_all(&folder).unwrap();
+        assert_eq!(runtime.was_called("mount_image"), !is_complete);
     }
 }

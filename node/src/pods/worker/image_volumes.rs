@@ -21,7 +21,10 @@ impl Worker {
                 return Err(Failure::Interrupted);
             }
             let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
-            if mounts::is_mounted_async(&folder).await? {
+            // This file is written last. A mount without it may lack the label that protects it from containerd's garbage collection.
+            let id_file = folder.with_added_extension("id");
+            let has_id = id_file.try_exists()?;
+            if has_id && mounts::is_mounted_async(&folder).await? {
                 continue;
             }
             let image = source.reference.as_deref().unwrap_or_default();
@@ -33,10 +36,13 @@ impl Worker {
                 return Ok(self.cannot_create(pod, &container.name, "ImageVolumeMountFailed", &message));
             };
             fs::create_dir_all(&folder)?;
+            if has_id {
+                fs::remove_file(&id_file)?;
+            }
             if let Err(error) = self.shared.runtime.mount_image(&id, &folder).await {
                 return Ok(self.cannot_create(pod, &container.name, "ImageVolumeMountFailed", &error.message));
             }
-            fs::write(folder.with_added_extension("id"), id)?;
+            fs::write(id_file, id)?;
         }
         Ok(true)
     }
