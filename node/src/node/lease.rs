@@ -60,8 +60,8 @@ impl Renewal {
         let renewed = json!({ "spec": { "renewTime": MicroTime(Timestamp::now()) } });
         let exists = match self.leases.patch(name, &PatchParams::default(), &Patch::Merge(renewed)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => false,
-            // The control plane has created it to reserve the name of the node.
-            Ok(lease) if lease.metadata.annotations.is_some() && lease.metadata.owner_references.is_none() => true,
+            // For example, the control plane has created it to reserve the name of the node.
+            Ok(lease) if lease.metadata.owner_references.is_none() => true,
             outcome => return outcome.map(drop),
         };
         let owner = self.nodes.get_opt(name).await?.and_then(|node| {
@@ -73,10 +73,12 @@ impl Renewal {
                 ..OwnerReference::default()
             })
         });
+        // Nothing deletes a Lease without an owner, and no other machine could join with this name.
+        let Some(owner) = owner else { return Ok(()) };
         let lease = Lease {
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
-                owner_references: owner.map(|owner| vec![owner]),
+                owner_references: Some(vec![owner]),
                 ..ObjectMeta::default()
             },
             spec: Some(LeaseSpec {
@@ -96,9 +98,33 @@ impl Renewal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_client::testing::Server;
     use kube::client::Body;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
+
+    const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/a";
+    const NODE: &str = "/api/v1/nodes/a";
+
+    #[tokio::test]
+    async fn a_deleted_node_gets_no_lease_until_it_is_registered_again() {
+        let server = Server::default();
+        let renewal = Renewal::new(&server.client(), "a");
+        renewal.renew().await.unwrap();
+        assert_eq!(server.get(LEASE), None);
+        server.put(NODE, json!({"metadata": {"name": "a", "uid": "u"}}));
+        renewal.renew().await.unwrap();
+        assert_eq!(server.get(LEASE).unwrap()["metadata"]["ownerReferences"][0]["uid"], "u");
+    }
+
+    #[tokio::test]
+    async fn a_node_adopts_its_lease_if_that_has_no_owner() {
+        let server = Server::default();
+        server.put(LEASE, json!({"metadata": {"name": "a"}}));
+        server.put(NODE, json!({"metadata": {"name": "a", "uid": "u"}}));
+        Renewal::new(&server.client(), "a").renew().await.unwrap();
+        assert_eq!(server.get(LEASE).unwrap()["metadata"]["ownerReferences"][0]["uid"], "u");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_renewal_without_a_response_does_not_delay_the_next_one() {
