@@ -22,6 +22,9 @@ const SCAN_READ_BYTES: usize = 256 << 10;
 const OPEN_FILES_MAX: i32 = 512;
 /// Bytes that RocksDB allocates ahead for its list of files.
 const MANIFEST_PREALLOCATION_BYTES: usize = 64 << 10;
+/// Each flush appends to that list, and each checkpoint copies it. RocksDB rewrites it at this length (default: 1 GiB), or later if
+/// the database has thousands of files.
+const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// RocksDB compacts a file by itself if it has this many deletions within [`DELETIONS_WINDOW`] rows.
 const DELETIONS_TRIGGER: usize = 4_096;
 /// Number of consecutive rows in which deletions are counted.
@@ -57,6 +60,7 @@ impl Database {
         options.set_max_background_jobs(2);
         // RocksDB's default of 4 MiB is more than a start on a full disk may find.
         options.set_manifest_preallocation_size(MANIFEST_PREALLOCATION_BYTES);
+        options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
         options.set_skip_stats_update_on_db_open(true);
         options.set_stats_dump_period_sec(0);
         options.set_stats_persist_period_sec(0);
@@ -232,4 +236,22 @@ fn column_options(column: Column, cache: &Cache) -> Options {
 
 fn failed(error: rocksdb::Error) -> io::Error {
     io::Error::other(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    /// Reads the options that RocksDB has stored, because it takes thousands of flushes to reach the limit.
+    #[test]
+    fn the_manifest_is_limited_to_a_few_megabytes() {
+        let directory = tempfile::tempdir().unwrap();
+        drop(Database::open(directory.path()).unwrap());
+        let mut files = fs::read_dir(directory.path()).unwrap().flatten();
+        let file = files.find(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-")).unwrap();
+        let options = fs::read_to_string(file.path()).unwrap();
+        let limit = options.lines().find_map(|line| line.trim().strip_prefix("max_manifest_file_size=")).unwrap();
+        assert!(limit.parse::<u64>().unwrap() <= 4 << 20, "{limit} bytes");
+    }
 }
