@@ -130,7 +130,7 @@ pub struct Worker {
     /// The last time at which the runtime failed to create a container, by its name.
     failed_creations: HashMap<String, Instant>,
     environments: environments::LastEnvironments,
-    /// IDs of containers that are being stopped.
+    /// IDs of containers that this worker stops or has stopped, until they are removed.
     stopping: BTreeSet<String>,
     /// Containers that were in back-off at the last sync.
     backing_off: BTreeSet<String>,
@@ -421,6 +421,7 @@ impl Worker {
             Action::StopPod => self.stop_pod(pod, observed, grace_of_failure).await,
             Action::Remove(id) => {
                 runtime.remove_container(id).await?;
+                self.stopping.remove(id);
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
                     self.remove_container_files(pod, one).await;
                 }
@@ -575,4 +576,32 @@ pub(crate) fn grace(pod: &Pod, special: Option<i64>) -> Duration {
     let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     Duration::from_secs(u64::try_from(special.or(of_deletion).or(own).unwrap_or(GRACE_SECONDS)).unwrap_or(0))
         .min(GRACE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::api::FakeApi;
+    use crate::testing::runtime::FaultyRuntime;
+
+    #[tokio::test]
+    async fn a_worker_forgets_a_stopped_container_when_it_removes_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(Shared {
+            client: FakeApi::new([]).client(),
+            runtime: Arc::new(FaultyRuntime::new()),
+            recorder: Recorder::disconnected(),
+            options: Arc::new(crate::testing::options(folder.path()).0),
+            setup: None,
+            runtime_name: String::new(),
+            roster: Default::default(),
+            cgroups: None,
+            state: Default::default(),
+        });
+        let (_sender, pod) = watch::channel(Arc::new(Pod::default()));
+        let mut worker = Worker::new(shared, pod, None, Arc::default(), CancellationToken::new());
+        worker.stopping.extend(["old".to_owned(), "new".to_owned()]);
+        worker.act(&Pod::default(), &Observed::default(), &Action::Remove("old".to_owned()), None).await.unwrap();
+        assert_eq!(worker.stopping, BTreeSet::from(["new".to_owned()]));
+    }
 }
