@@ -1,5 +1,6 @@
 //! Options and limits of a log.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -84,6 +85,32 @@ impl Default for Environment {
 fn abort(failure: &WriteFailure) {
     tracing::error!(dir = %failure.dir.display(), error = %failure.source, "failed to write the log, aborting the process");
     // The log subscriber may be missing or buffer its output, so print the error as well.
-    eprintln!("{failure}: {}", failure.source);
+    // `eprintln!` would panic if standard error is a file on the failed disk, and only this thread would end.
+    let _ = writeln!(std::io::stderr(), "{failure}: {}", failure.source);
     std::process::abort();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::process::ExitStatusExt;
+
+    #[test]
+    fn a_failed_write_aborts_the_process_although_standard_error_fails_too() {
+        const IN_CHILD: &str = "WAL_TEST_IN_CHILD";
+        const SIGABRT: i32 = 6;
+        if std::env::var_os(IN_CHILD).is_some() {
+            abort(&WriteFailure { dir: "wal".into(), source: std::io::ErrorKind::ReadOnlyFilesystem.into() });
+            return;
+        }
+        let core_dumps = tempfile::tempdir().unwrap();
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(["a_failed_write_aborts_the_process_although_standard_error_fails_too", "--nocapture"])
+            .env(IN_CHILD, "1")
+            .current_dir(core_dumps.path())
+            .stderr(std::fs::File::options().write(true).open("/dev/full").unwrap())
+            .output()
+            .unwrap();
+        assert_eq!(output.status.signal(), Some(SIGABRT), "{output:?}");
+    }
 }
