@@ -46,6 +46,12 @@ pub(super) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
     Ok(files)
 }
 
+/// Runs [`collect`] on a thread for blocking work: it waits for a file lock, and can read from another file system.
+pub(super) async fn collect_async(data_dir: &Path) -> Result<Vec<AttachedFile>> {
+    let data_dir = data_dir.to_owned();
+    tokio::task::spawn_blocking(move || collect(&data_dir)).await?
+}
+
 /// The file outside of the data directory with the keys that encrypt objects, if there is one.
 fn encryption_file(data_dir: &Path) -> Result<Option<PathBuf>> {
     let path = data_dir.join(SETTINGS_FILE);

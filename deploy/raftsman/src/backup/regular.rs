@@ -11,12 +11,12 @@ use anyhow::{Context, Result, bail};
 use daemon::{OnError, Supervisor, TaskKind};
 use jiff::Timestamp;
 use prometheus::{IntCounter, IntGauge};
-use std::convert::Infallible;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use store::backup::Backups;
+use tokio::task::JoinError;
 
 /// Shortest delay between a server's start and its first backup, so that it becomes ready first.
 const FIRST_DELAY: Duration = Duration::from_secs(300);
@@ -50,15 +50,16 @@ pub(crate) fn start(config: &Config, backups: Backups, supervisor: &Supervisor) 
     supervisor.spawn(REGULAR, async move {
         let mut delay = FIRST_DELAY.min(settings.interval);
         loop {
-            if let Some(newest) = files.newest(Timestamp::now()) {
+            if let Some(newest) = files.blocking(|files| files.newest(Timestamp::now())).await? {
                 metrics.succeeded.set(newest.as_second());
             }
             if token.run_until_cancelled(tokio::time::sleep(delay)).await.is_none() {
-                return Ok::<(), Infallible>(());
+                return Ok::<(), JoinError>(());
             }
             // Checked after the delay, because the clock is often set shortly after a boot.
             let now = Timestamp::now();
-            delay = files.newest(now).map_or(Duration::ZERO, |newest| until_due(newest, now, settings.interval));
+            let newest = files.blocking(move |files| files.newest(now)).await?;
+            delay = newest.map_or(Duration::ZERO, |newest| until_due(newest, now, settings.interval));
             if !delay.is_zero() {
                 continue;
             }
@@ -83,12 +84,19 @@ fn until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Duration 
 }
 
 /// The regular backups of one server. Other files in the directory are left alone.
+#[derive(Clone)]
 struct Files {
     dir: PathBuf,
     server: String,
 }
 
 impl Files {
+    /// Runs `work` on a thread for blocking work. The directory can be on a network file system, where any call can hang.
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(Self) -> T + Send + 'static) -> Result<T, JoinError> {
+        let files = self.clone();
+        tokio::task::spawn_blocking(move || work(files)).await
+    }
+
     /// All confirmed backups with their times, oldest first.
     fn list(&self) -> Result<Vec<(Timestamp, PathBuf)>> {
         let mut found = Vec::new();
@@ -122,11 +130,11 @@ impl Files {
     /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left.
     async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
-        files::create_folder_of_any_owner(&self.dir)?;
-        self.remove_parts()?;
+        self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
+        self.blocking(|files| files.remove_parts()).await??;
         let time = Timestamp::now();
         let path = self.dir.join(self.name(time));
-        let attached = attached::collect(data_dir)?;
+        let attached = attached::collect_async(data_dir).await?;
         let (dir, file) = (self.dir.clone(), path.clone());
         let open = move |bytes| {
             check_space(&dir, bytes).map_err(std::io::Error::other)?;
@@ -141,8 +149,9 @@ impl Files {
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
-        self.keep_newest(settings.count, Timestamp::now())?;
-        self.remove_unconfirmed()?;
+        let count = settings.count;
+        self.blocking(move |files| files.keep_newest(count, Timestamp::now())).await??;
+        self.blocking(|files| files.remove_unconfirmed()).await??;
         Ok(time)
     }
 
@@ -277,6 +286,30 @@ mod tests {
         assert!(!unconfirmed.exists());
         cut_off.shut_down().await;
         healthy.shut_down().await;
+    }
+
+    #[test]
+    fn the_backup_directory_is_prepared_on_a_thread_for_blocking_work() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
+        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let (consensus, supervisor) = (crate::runtimes::one().unwrap(), Supervisor::new());
+        let config = store::Config::single(folder.path().join("store"));
+        let member = consensus.block_on(store::start(config, &supervisor)).unwrap();
+        let backups = member.backups();
+
+        let clients =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let _busy = clients.spawn_blocking(move || released.recv());
+        clients.block_on(async {
+            let mut added = Box::pin(files.add(&settings, folder.path(), &backups));
+            assert!(futures::FutureExt::now_or_never(&mut added).is_none());
+            assert!(!settings.dir.exists(), "the only thread for blocking work is busy");
+            drop(release);
+            added.await.unwrap();
+        });
+        consensus.block_on(member.shut_down());
     }
 
     #[test]

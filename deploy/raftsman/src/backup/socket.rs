@@ -67,7 +67,7 @@ async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups)
     client.set_write_timeout(Some(WRITE_TIMEOUT))?;
     let mut reports = client.try_clone()?;
     let saved = async {
-        let files = attached::collect(data_dir)?;
+        let files = attached::collect_async(data_dir).await?;
         let open = move |bytes| {
             let mut client = client;
             writeln!(client, "backup {bytes}")?;
