@@ -2,6 +2,7 @@
 //! cannot delay a heartbeat, a vote or the renewal of a lease.
 
 use anyhow::{Context, Result};
+use std::time::Duration;
 use thread_priority::{
     NormalThreadSchedulePolicy as Policy, ThreadPriority, ThreadPriorityOsValue, ThreadSchedulePolicy,
 };
@@ -101,6 +102,16 @@ impl ClientThreads {
     }
 }
 
+/// Stops all threads of a server. Waits at most `limit` for each runtime, because backups, volumes and the audit log can hang in a
+/// file system. Only consensus has no limit: the process must not exit while RocksDB opens or closes.
+pub(crate) fn stop(clients: ClientThreads, runtimes: Runtimes, limit: Duration) {
+    let ClientThreads { elections, informers, scheduler, heartbeats, ingress, others } = clients;
+    for runtime in [elections, informers, scheduler, heartbeats, ingress, others, runtimes.requests] {
+        runtime.shutdown_timeout(limit);
+    }
+    drop(runtimes.consensus);
+}
+
 fn start(builder: &mut Builder) -> Result<Runtime> {
     builder.thread_stack_size(STACK_BYTES).enable_all().build().context("cannot start the runtime")
 }
@@ -114,6 +125,20 @@ mod tests {
 
     fn policy_of(runtime: &Runtime) -> ThreadSchedulePolicy {
         runtime.block_on(runtime.spawn(async { thread_schedule_policy() })).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_server_stops_although_blocking_work_hangs() {
+        let (clients, runtimes) = (ClientThreads::start().unwrap(), Runtimes::for_server().unwrap());
+        let jobs = [&clients.others, &runtimes.requests].map(|runtime| {
+            let (sender, receiver) = std::sync::mpsc::sync_channel::<()>(0);
+            let job = runtime.spawn_blocking(move || while receiver.recv_timeout(Duration::from_secs(30)).is_ok() {});
+            // Returns when the job has started.
+            sender.send(()).unwrap();
+            (job, sender)
+        });
+        stop(clients, runtimes, Duration::ZERO);
+        assert!(jobs.iter().all(|(job, _)| !job.is_finished()));
     }
 
     #[test]

@@ -76,7 +76,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let runtimes = Runtimes::for_server()?;
     let threads = ClientThreads::start()?;
     let config = runtimes.requests.block_on(nodes::check(config));
-    runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), &threads)))
+    let outcome = runtimes.requests.block_on(serve(config, Stages::new(runtimes.consensus.handle(), &threads)));
+    crate::runtimes::stop(threads, runtimes, stages::STAGE_MAX);
+    outcome
 }
 
 /// Reads the configuration file. An interrupted restore of the directory that it is in is completed first, since the file is moved

@@ -8,7 +8,7 @@ use std::future::Future;
 use std::time::Duration;
 
 /// Time for the tasks of one stage to end.
-const STAGE_MAX: Duration = Duration::from_secs(10);
+pub(super) const STAGE_MAX: Duration = Duration::from_secs(10);
 
 /// One supervisor per stage.
 #[derive(Default)]
