@@ -20,7 +20,7 @@ pub async fn save_stopped<W: Write + Send + 'static>(
     files: Vec<AttachedFile>,
     open: impl FnOnce(u64) -> io::Result<W> + Send + 'static,
 ) -> Result<(W, Saved), StartError> {
-    let (_lock, identity) = data_dir::claim_stopped(data_dir)?;
+    let (_lock, identity) = data_dir::claim_stopped(data_dir).map_err(advise_copy)?;
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
     let saving = tokio::task::spawn_blocking(move || {
         let saved = {
@@ -33,4 +33,18 @@ pub async fn save_stopped<W: Write + Send + 'static>(
     });
     let failed = |error: io::Error| StartError::State(error.to_string());
     saving.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)
+}
+
+/// Adds advice to the error for a read-only file system, which is the usual state after disk errors.
+fn advise_copy(error: StartError) -> StartError {
+    match error {
+        StartError::DataDir { path, error } if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            let message = format!(
+                "{error}; a backup needs write access to replay the log: copy the data directory (of a server: only store, \
+                 pki and settings.toml) to another disk with `cp -aL`, and give the copy as --data-dir"
+            );
+            StartError::DataDir { path, error: io::Error::new(error.kind(), message) }
+        }
+        error => error,
+    }
 }

@@ -342,6 +342,21 @@ fn a_reset_works_in_a_mount_point() {
     });
 }
 
+#[test]
+fn the_error_for_a_backup_of_a_read_only_directory_has_advice() {
+    in_namespace("backup::the_error_for_a_backup_of_a_read_only_directory_has_advice", async {
+        let folder = tempfile::tempdir().unwrap();
+        let data_dir = folder.path();
+        mount_tmpfs(data_dir, 1 << 30);
+        start_single(data_dir).await.shut_down().await;
+        let mounted = std::process::Command::new("mount").args(["--bind", "-o", "ro"]).args([data_dir; 2]).status();
+        assert!(mounted.unwrap().success());
+
+        let error = save_stopped(data_dir, Vec::new(), |_| Ok(std::io::sink())).await.unwrap_err();
+        assert!(error.to_string().contains("cp -aL"), "{error}");
+    });
+}
+
 #[tokio::test]
 async fn backups_and_exports_have_a_storage_version() {
     let folder = tempfile::tempdir().unwrap();
