@@ -48,8 +48,13 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Calls `bind` until it succeeds, and logs the first error.
+/// Calls `bind` until it succeeds, and logs the second error.
 pub async fn bind_when_free<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> T {
+    if let Ok(socket) = bind(address) {
+        return socket;
+    }
+    // A cancelled task of this process may not have closed its socket yet.
+    tokio::time::sleep(ERROR_PAUSE).await;
     let mut is_logged = false;
     loop {
         match bind(address) {
@@ -122,5 +127,15 @@ mod tests {
             };
             open.push((client, accepted));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_whose_socket_is_about_to_close_is_bound_soon() {
+        let start = tokio::time::Instant::now();
+        let attempt = |_: SocketAddr| -> io::Result<()> {
+            if start.elapsed().is_zero() { Err(io::ErrorKind::AddrInUse.into()) } else { Ok(()) }
+        };
+        bind_when_free(([127, 0, 0, 1], 80).into(), attempt).await;
+        assert!(start.elapsed() < BIND_INTERVAL);
     }
 }
