@@ -29,7 +29,7 @@ use crate::join::server::Admission;
 use crate::pki::Pki;
 use crate::runtimes::{ClientThreads, Runtimes};
 use crate::{backup, files, join, kubeconfig, member, open_files, reencrypt, restore};
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use api::server::Handle;
 use authorities::Authorities;
 use certificates::{Certificates, Running, kubelet_client};
@@ -150,7 +150,8 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     if let Err(error) = pki.check_store_ca() {
         tracing::warn!("{error:#}");
     }
-    let member = store::start(store_config(config, &pki), &stages.store).await?;
+    let member =
+        store::start(store_config(config, &pki), &stages.store).await.map_err(|error| store_error(config, error))?;
     let settings_file = config.data_dir.join(backup::SETTINGS_FILE);
     let save_settings = || files::write_private(&settings_file, config.settings_toml.as_bytes());
     // A restore recognizes the backup of a server by this file.
@@ -184,23 +185,40 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     Ok(ControlPlane { pki, certificates, authorities, member, api })
 }
 
+/// True if a server has run in the data directory, and nothing is left of its store.
+fn has_lost_store(config: &Config) -> bool {
+    // The first start writes this file last.
+    let has_run = kubeconfig::path(&config.data_dir).exists();
+    let store = config.data_dir.join("store");
+    has_run && !["identity.json", "wal", "state"].iter().any(|name| store.join(name).exists())
+}
+
 /// Rejects a used data directory in which the start would create an empty cluster.
 fn check_lost_store(config: &Config) -> Result<()> {
-    // The first start writes this file last.
-    let kubeconfig = kubeconfig::path(&config.data_dir);
-    if !kubeconfig.exists() {
-        return Ok(());
-    }
-    let store = config.data_dir.join("store");
     // A server that has joined never begins a cluster, and the store detects the loss of a part.
     ensure!(
-        config.has_joined || ["identity.json", "wal", "state"].iter().any(|name| store.join(name).exists()),
+        config.has_joined || !has_lost_store(config),
         "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
          server, or use `raftsman restore`; to start an empty cluster, delete {}",
-        store.display(),
-        kubeconfig.display()
+        config.data_dir.join("store").display(),
+        kubeconfig::path(&config.data_dir).display()
     );
     Ok(())
+}
+
+/// Adds the remedies if a server fails to join because it has lost its store.
+fn store_error(config: &Config, error: store::StartError) -> anyhow::Error {
+    if !matches!(error, store::StartError::Join(_)) || !has_lost_store(config) {
+        return error.into();
+    }
+    anyhow!(
+        "{error}\n{} is missing or empty, but a server has run here: mount it or put it back. To join again, delete it and {}, \
+         and run `raftsman member replace {}` on another server (`member add` if it was removed). If no server has its store, \
+         use `raftsman restore`",
+        config.data_dir.join("store").display(),
+        config.data_dir.join(join::client::JOINED_FILE).display(),
+        config.name
+    )
 }
 
 async fn start_api(

@@ -161,6 +161,22 @@ async fn a_server_with_peers_does_not_replace_a_lost_store() {
     }
 }
 
+#[tokio::test]
+async fn a_joined_server_that_lost_its_store_explains_how_to_join_again() {
+    let folder = tempfile::tempdir().expect("a folder");
+    // Without other members, the store fails to join at once.
+    let config = Config { has_joined: true, ..config(folder.path()) };
+    Pki::create(&folder.path().join("pki")).expect("keys");
+    for has_run in [false, true] {
+        if has_run {
+            std::fs::write(crate::kubeconfig::path(folder.path()), "").expect("a kubeconfig");
+        }
+        let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+        assert!(error.to_string().contains("cannot join the cluster"), "{error:#}");
+        assert_eq!(error.to_string().contains("joined.toml"), has_run, "{error:#}");
+    }
+}
+
 #[test]
 fn a_server_warns_about_a_missing_ca_key() {
     let folder = tempfile::tempdir().expect("a folder");
