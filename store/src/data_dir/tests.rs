@@ -31,6 +31,7 @@ fn a_directory_without_its_log_is_rejected() {
     let (_lock, file) = claim(&config(directory.path(), "a")).unwrap();
     file.check(StorageStatus { log_is_empty: false, ..found(5) }).unwrap();
     assert!(matches!(file.check(found(6)), Err(StartError::LogLost(_))));
+    assert!(file.check(found(6)).unwrap_err().to_string().contains("replace this member"));
 }
 
 #[test]

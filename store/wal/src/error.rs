@@ -72,12 +72,12 @@ impl Damage {
             Damage::Version => "run the version that wrote it",
             Damage::ForeignSegment => "move the file out of the directory if it was copied there by mistake",
             Damage::MissingSegment | Damage::MissingNextSegment => {
-                "put the missing file back, or restore the cluster from a backup; do not delete the log: it holds \
-                 acknowledged writes and the vote of this member"
+                "put the missing file back, replace this member if the others have a quorum, or restore the cluster from \
+                 a backup; do not delete the log: it holds acknowledged writes and the vote of this member"
             }
             _ => {
-                "nothing was changed: restore the cluster from a backup; do not delete the log: it holds \
-                 acknowledged writes and the vote of this member"
+                "nothing was changed: replace this member if the others have a quorum, or restore the cluster from \
+                 a backup; do not delete the log: it holds acknowledged writes and the vote of this member"
             }
         }
     }
