@@ -4,7 +4,8 @@ use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::{Cause, Status};
 
-/// kube-apiserver does not protect `kube-node-lease`. Here it also has the NetworkPolicies that nodes enforce, and default roles.
+/// Namespaces that cannot be deleted. Unlike in kube-apiserver, they include `kube-node-lease`, which here contains default roles
+/// and the ConfigMaps from which nodes read NetworkPolicies.
 const PROTECTED: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
 const NAMESPACES: GroupResource<'static> = GroupResource { group: "", resource: "namespaces" };
 

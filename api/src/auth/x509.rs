@@ -45,6 +45,7 @@ pub struct CachedIdentity {
 struct Verified {
     /// Generation of the client CA.
     generation: u64,
+    /// Time of the verification.
     at: UnixTime,
     outcome: Result<Option<Identity>, X509Error>,
 }

@@ -47,7 +47,7 @@ impl Pool {
         None
     }
 
-    /// Closes the connections that have been idle for this time.
+    /// Closes the connections that have been idle for at least `time`.
     pub(super) fn close_idle_for(&self, time: Duration) {
         self.0.lock().retain(|(since, _)| since.elapsed() < time);
     }

@@ -151,7 +151,7 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
         return Eviction::Never;
     }
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    // A later time comes from a clock that was ahead.
+    // A binding later than `seen` was dated by a clock that was ahead.
     let bound = bound_at(pod).min(seen);
     let mut soonest = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX) {

@@ -74,11 +74,11 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
     Ok(Client::new(service, config.default_namespace))
 }
 
-/// Its connections end when the machine of the server has acknowledged neither data nor keepalive probes for `write_timeout`.
+/// A connector whose connections end when the server has acknowledged neither data nor keepalive probes for `write_timeout`.
 pub(crate) fn tcp_connector(config: &Config) -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
-    // It is divided among the addresses of a name.
+    // The connector divides this timeout among the addresses of a host.
     tcp.set_connect_timeout(config.connect_timeout);
     tcp.set_keepalive(Some(KEEPALIVE_IDLE));
     tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));

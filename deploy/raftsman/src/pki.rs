@@ -12,7 +12,7 @@
 //! NAME.apiserver.crt .key, NAME.kubelet.crt .key, NAME.store.crt .key   one set per server
 //! ```
 //! Keys have mode 0600. Servers renew a leaf when a third of its lifetime is left, when it lacks a name that the server now
-//! needs, or when its authority is replaced. They never replace an authority by themselves.
+//! needs, when it is not yet valid, or when its authority is replaced. They never replace an authority by themselves.
 //!
 //! Several processes may write at the same time: each holds a lock on the folder.
 

@@ -143,7 +143,7 @@ async fn respond(mut client: UnixStream, keys: &Keys, api: &Handle) -> Result<()
 }
 
 async fn reencrypt(keys: &Keys, api: &Handle) -> Result<Vec<Resource>> {
-    // After a success, the operator removes the old key.
+    // The operator removes the old key after a success, so objects must not be rewritten with it.
     keys.require_current()?;
     let done = api.reencrypt().await?;
     let resources = done.into_iter().map(|(resource, done)| Resource {

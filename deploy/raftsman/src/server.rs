@@ -195,7 +195,7 @@ fn has_lost_store(config: &Config) -> bool {
 
 /// Rejects a used data directory in which the start would create an empty cluster.
 fn check_lost_store(config: &Config) -> Result<()> {
-    // A server that has joined never begins a cluster, and the store detects the loss of a part.
+    // A server that has joined never creates a cluster. If only some files of the store are lost, the store itself detects that.
     ensure!(
         config.has_joined || !has_lost_store(config),
         "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \

@@ -185,7 +185,7 @@ impl Importer {
         }
     }
 
-    /// A process, so that a slow disk occupies no thread for blocking work.
+    /// The command that syncs the file system of images. Unlike a system call, it occupies no thread while the disk is slow.
     fn sync_command(&self) -> Command {
         let mut command = Command::new("sync");
         command.arg("-f").arg(self.socket.with_file_name("root"));

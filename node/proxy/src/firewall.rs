@@ -108,6 +108,7 @@ pub async fn remove() {
 pub(crate) struct Applied {
     /// The namespaces that exceed their limit.
     pub(crate) cut: Vec<String>,
+    /// The [`version_chain`] of this update.
     version: String,
 }
 

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, RandomStat
 const PREFIX: &str = "RAFTS-SVC-";
 const SERVICES: &str = "RAFTS-SVC-ALL";
 const MASQUERADE: &str = "RAFTS-SVC-MASQUERADE";
-/// Has one rule that identifies the last update. A firewall can load a saved copy of the rules, which has another one.
+/// A chain whose only rule identifies the last update. The rule differs if a firewall has loaded an older copy of the rules.
 const VERSION: &str = "RAFTS-SVC-VERSION";
 /// Cost of a chain, compared with a backend or source range.
 const CHAIN_COST: usize = 25;

@@ -133,7 +133,7 @@ impl Proxy {
         }
     }
 
-    /// Finds the changes of other programs. The next `sync` completes their repair.
+    /// Detects sysctls, routes and rules that other programs have changed. The next `sync` completes the repair.
     pub(crate) async fn check(&mut self) {
         if !self.options.has_foreign_cni {
             host::enable_sysctls();

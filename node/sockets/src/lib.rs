@@ -48,7 +48,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Calls `bind` until it succeeds, and logs the second error.
+/// Calls `bind` until it succeeds. Warns once if the first retry fails, too.
 pub async fn bind_when_free<T>(address: SocketAddr, bind: impl Fn(SocketAddr) -> io::Result<T>) -> T {
     if let Ok(socket) = bind(address) {
         return socket;

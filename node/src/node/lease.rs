@@ -39,7 +39,7 @@ impl Renewal {
         }
     }
 
-    /// Returns the pause before the next renewal.
+    /// Renews the Lease with a timeout. Returns the pause before the next renewal, which is zero after a timeout.
     async fn renew_in_time(&self) -> Duration {
         match tokio::time::timeout(PERIOD, self.renew()).await {
             Ok(Ok(())) => {}
@@ -60,7 +60,7 @@ impl Renewal {
         let renewed = json!({ "spec": { "renewTime": MicroTime(Timestamp::now()) } });
         let exists = match self.leases.patch(name, &PatchParams::default(), &Patch::Merge(renewed)).await {
             Err(kube::Error::Api(status)) if status.code == 404 => false,
-            // For example, the control plane has created it to reserve the name of the node.
+            // Adopt a Lease without an owner, such as one with which the control plane has reserved the node's name.
             Ok(lease) if lease.metadata.owner_references.is_none() => true,
             outcome => return outcome.map(drop),
         };

@@ -38,7 +38,7 @@ pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
         parent.join(format!("containerd-{hash:.16}"))
     };
     let state = match fs::read_link(&link) {
-        // The data directory can have been moved, with a link at its old path, while its containers kept running.
+        // The data directory may have been moved, with a link at its old path, while its containers kept running.
         Ok(target) if target == state_of(directory) => target,
         _ => state_of(&directory.canonicalize()?),
     };

@@ -22,8 +22,8 @@ const SCAN_READ_BYTES: usize = 256 << 10;
 const OPEN_FILES_MAX: i32 = 512;
 /// Bytes that RocksDB allocates ahead for its list of files.
 const MANIFEST_PREALLOCATION_BYTES: usize = 64 << 10;
-/// Each flush appends to that list, and each checkpoint copies it. RocksDB rewrites it at this length (default: 1 GiB), or later if
-/// the database has thousands of files.
+/// Length at which RocksDB rewrites its list of files (default: 1 GiB); it allows more if the database has thousands of files.
+/// Each flush appends to the list, and each checkpoint copies it.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// RocksDB compacts a file by itself if it has this many deletions within [`DELETIONS_WINDOW`] rows.
 const DELETIONS_TRIGGER: usize = 4_096;

@@ -119,8 +119,8 @@ fn default_raise(first: i64, last: i64, age: Duration) -> i64 {
     last.saturating_sub(first).saturating_add(written).saturating_add(RAISE_MIN)
 }
 
-/// Raises the current revision to the Unix time in microseconds, which is below 2^53 until the year 2255. A backup has no record of
-/// later restores, so only the clock keeps this one above them.
+/// The amount that raises `last` to the Unix time in microseconds, which is below 2^53 until the year 2255. A backup has no record
+/// of the restores since it was saved, so only the clock keeps the new revisions above theirs.
 fn raise_to_clock(last: i64, now: Duration) -> i64 {
     i64::try_from(now.as_micros()).unwrap_or(0).saturating_sub(last)
 }

@@ -19,7 +19,7 @@ use tower::BoxError;
 /// A name in the certificate of every API server, at whichever address it is reached.
 pub(super) const SERVER_NAME: &str = "kubernetes.default.svc";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection ends after this time without an acknowledgement. The probes of the server do not notice dead connections if its
+/// A connection ends after this time without an acknowledgement. The agent's health probes miss dead connections if the server's
 /// address or name already leads to another machine.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The same for tunnels. It is longer because it also expires while a user reads no output, for example in a pager.

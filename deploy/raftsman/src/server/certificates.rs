@@ -207,8 +207,8 @@ impl Certificates {
     }
 }
 
-/// Renews the files while the server waits for a quorum. After a correction of the clock, it may need a new certificate to get one.
-/// The store reads the files for each connection.
+/// Renews certificates while the server waits for a quorum. After a correction of the clock, its peers may reject the old ones.
+/// The store reads the certificate files for each connection.
 pub(super) async fn renew_during_start(pki: &Pki) -> Infallible {
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;

@@ -153,7 +153,7 @@ pub(super) fn network(bridge: &Bridge, addresses: &Path, has_portmap: bool, has_
 /// Returns `overlayfs` if a test mount in `directory` succeeds, otherwise `native`, which copies files.
 pub(super) fn snapshotter(directory: &Path) -> io::Result<&'static str> {
     let probe = directory.join("overlay-probe");
-    // A killed agent can have left its mount. Otherwise this fails.
+    // A killed agent may have left the probe mounted. Usually nothing is mounted, so the error is ignored.
     let _ = rustix::mount::unmount(probe.join("merged"), rustix::mount::UnmountFlags::DETACH);
     for name in ["lower", "upper", "work", "merged"] {
         std::fs::create_dir_all(probe.join(name))?;

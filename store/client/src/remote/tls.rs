@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::transport::{ClientTlsConfig, Endpoint, Identity};
 
-/// The connect timeout of tonic covers only TCP, and pings begin after the handshake. All requests of a channel wait for it.
+/// Limit for the TLS handshake, which blocks all requests of a channel. The connect timeout of tonic covers only TCP, and pings
+/// begin after the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RemoteTls {
