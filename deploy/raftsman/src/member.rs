@@ -199,7 +199,7 @@ impl Common {
                 );
                 println!("the old data is in {}", survivor.old_data.display());
                 println!("the other servers are shut out: stop them, empty their data directories, and join again");
-                println!("keep their folders node, images and backups: node has the files of local volumes");
+                println!("keep their folders node/, images/ and backups/: node/ has the files of local volumes");
             }
         }
         Ok(())

@@ -18,7 +18,7 @@ use store::backup::{Archive, Origin, Restored};
 pub(crate) struct Arguments {
     /// A backup, or a snapshot that `etcdctl snapshot save` wrote
     file: PathBuf,
-    /// The data directory to make; an existing one may contain only the folders node, images and backups
+    /// The data directory to make; an existing one may contain only the folders node/, images/ and backups/
     #[arg(long)]
     data_dir: PathBuf,
     /// The name of this member of the new cluster [default: as in the backup, else "default"]

@@ -46,7 +46,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
     let token: Token = settings.token.as_deref().context("--join needs --token")?.parse()?;
     ensure!(
         !data_dir.join("store").exists(),
-        "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folder node, \
+        "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folder node/, \
          which has the files of local volumes",
         data_dir.display()
     );

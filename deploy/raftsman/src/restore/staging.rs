@@ -132,8 +132,8 @@ fn check_empty(target: &Path) -> Result<()> {
         let name = entry.with_context(failed)?.file_name();
         if name != PARTIAL && name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
             bail!(
-                "{} is not empty: stop the server that uses it and move its content away, except for the folders node, \
-                 images and backups",
+                "{} is not empty: stop the server that uses it and move its content away, except for the folders node/, \
+                 images/ and backups/",
                 target.display()
             );
         }
