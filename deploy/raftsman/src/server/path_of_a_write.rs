@@ -62,11 +62,24 @@ fn first_entries(entered: &[&'static str]) -> Vec<&'static str> {
     first
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_create_enters_the_spans_in_the_order_of_the_readme() {
+/// Runs in a child process, because its global subscriber would also get the spans of the servers of other tests.
+#[test]
+fn a_create_enters_the_spans_in_the_order_of_the_readme() {
+    const IN_CHILD: &str = "SPANS_TEST_IN_CHILD";
+    if std::env::var_os(IN_CHILD).is_some() {
+        return compare_spans();
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().expect("the test program"));
+    let output = child.arg("path_of_a_write::").env(IN_CHILD, "1").output().expect("a child process");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && report.contains(" 1 passed"), "{report}");
+}
+
+#[tokio::main(worker_threads = 2)]
+async fn compare_spans() {
     let entered = Entered::default();
     tracing::subscriber::set_global_default(tracing_subscriber::registry().with(entered.clone()))
-        .expect("no other test of this crate collects spans");
+        .expect("no other test runs in this process");
     let folder = tempfile::tempdir().expect("a folder");
     let config = config(&folder.path().join("data"));
     let stages = Stages::default();
