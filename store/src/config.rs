@@ -72,6 +72,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// Without a heartbeat for this long, followers elect another leader.
     pub election_timeout: Duration,
+    /// A member stops leading if writing the log or applying an entry makes no progress for this long.
+    pub disk_stall_timeout: Duration,
     /// A watch with `progress_notify` gets a progress notification after this time without events.
     pub watch_progress_notify_interval: Duration,
     /// Log entries kept for members that are behind; those further behind get a snapshot.
@@ -195,6 +197,7 @@ impl Config {
             member_rules: MemberRules::default(),
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
+            disk_stall_timeout: Duration::from_secs(10),
             watch_progress_notify_interval: Duration::from_secs(600),
             catch_up_entries: 5_000,
             follower_log_bytes: 512 << 20,

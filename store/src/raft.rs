@@ -34,6 +34,7 @@ mod returning;
 mod runtime;
 mod settings;
 pub(crate) mod snapshot;
+mod stall;
 mod state_machine;
 #[cfg(test)]
 mod suite;

@@ -9,7 +9,7 @@ use thread_priority::{
 use tokio::runtime::{Builder, Runtime};
 
 /// Threads of consensus: one applies entries while the other sends heartbeats. Its work is short, and log and state have
-/// threads of their own for the disk. Read "A hanging disk" in `store/ARCHITECTURE.md` before raising this number.
+/// threads of their own for the disk.
 const CONSENSUS_THREADS: usize = 2;
 /// Threads for the heartbeats of simulated nodes. 5,000 nodes renew 500 Leases per second, and on busy cores a thread gets only a
 /// part of one.

@@ -324,6 +324,8 @@ impl Cluster {
             joins_existing_cluster: slot.joins,
             auto_compaction_retention: Duration::ZERO,
             disk_limits: DISK_LIMITS,
+            // Stalls are measured with the real clock, which must not influence a run.
+            disk_stall_timeout: Duration::MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
             follower_log_bytes: FOLLOWER_LOG_BYTES,
             flush_log_bytes: FLUSH_LOG_BYTES,

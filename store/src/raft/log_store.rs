@@ -17,6 +17,7 @@ use store_wal::{Log, Record, Recovered};
 
 use super::codec;
 use super::records::{self, LogIdRecord, VoteRecord};
+use super::stall::Operations;
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
 use crate::probe::{Bug, planted};
 
@@ -43,6 +44,7 @@ struct Shared {
     appended_bytes: AtomicU64,
     /// Entries up to here are purged as soon as no follower reads them any more.
     purge_target: AtomicU64,
+    writes: Operations,
 }
 
 struct State {
@@ -93,6 +95,7 @@ impl LogStore {
             state: Mutex::new(state),
             appended_bytes: AtomicU64::new(0),
             purge_target: AtomicU64::new(0),
+            writes: Operations::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -152,6 +155,11 @@ impl LogStore {
         self.shared.state.lock().tail.release_applied(index);
     }
 
+    /// The appends that are not durable yet.
+    pub(super) fn writes(&self) -> Operations {
+        self.shared.writes.clone()
+    }
+
     /// Waits for everything that is queued and closes the files.
     pub(crate) fn close(&self) {
         self.shared.log.clone().close();
@@ -174,9 +182,17 @@ impl LogStore {
             .collect()
     }
 
+    fn queue(&self, records: Vec<Record>, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        let write = self.shared.writes.begin();
+        self.shared.log.append(records, move |result| {
+            drop(write);
+            done(result);
+        });
+    }
+
     async fn append_and_wait(&self, records: Vec<Record>) -> io::Result<()> {
         let (done, durable) = tokio::sync::oneshot::channel();
-        self.shared.log.append(records, move |result| {
+        self.queue(records, move |result| {
             let _ = done.send(result);
         });
         durable.await.map_err(|_| io::Error::other("the log is closed"))?
@@ -370,7 +386,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             self.shared.log.append(records, |_| {});
         } else {
-            self.shared.log.append(records, move |result| callback.io_completed(result));
+            self.queue(records, move |result| callback.io_completed(result));
         }
         drop(span);
         Ok(())

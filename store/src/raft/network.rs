@@ -12,7 +12,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::checkpoints::Checkpoints;
 use super::codec::{self, DecodeError};
@@ -21,6 +21,7 @@ use super::log_store::LogStore;
 use super::peers::Peers;
 use super::records::{AppendHead, AppendMessage, EntryRecord, LogIdRecord, VoteRecord};
 use super::snapshot::{self, SendError, Snapshot, SnapshotData};
+use super::stall::StallCheck;
 use super::types::{Node, TypeConfig, Vote};
 use crate::inputs::Inputs;
 use crate::peer::{CallError, Method, Target, Transport};
@@ -42,6 +43,7 @@ pub(crate) struct Network {
     pub(crate) known_committed: KnownCommitted,
     pub(crate) peers: Peers,
     pub(crate) inputs: Inputs,
+    pub(crate) stall: Arc<StallCheck>,
 }
 
 /// Sends messages to one member.
@@ -54,6 +56,7 @@ pub(crate) struct Connection {
     known_committed: KnownCommitted,
     peers: Peers,
     inputs: Inputs,
+    stall: Arc<StallCheck>,
     snapshot_pause: Duration,
 }
 
@@ -70,6 +73,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             known_committed: self.known_committed.clone(),
             peers: self.peers.clone(),
             inputs: self.inputs.clone(),
+            stall: Arc::clone(&self.stall),
             snapshot_pause: Duration::ZERO,
         }
     }
@@ -77,6 +81,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl Connection {
     async fn call(&self, action: RPCTypes, method: Method, request: Bytes, limit: Duration) -> RpcResult<Bytes> {
+        // A stalled leader may still hand over its leadership.
+        if method != Method::TransferLeader {
+            // openraft retries other kinds of errors at once.
+            self.stall.check(Instant::now()).map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+        }
         let target = self.peers.current(&self.target);
         self.transport.call(&target, method, request, limit).await.map_err(|error| match error {
             CallError::NotConnected(_) | CallError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::checkpoints::Checkpoints;
 use super::log_store::LogStore;
 use super::snapshot::SnapshotData;
+use super::stall::Operations;
 use super::types::{LogId, Outcomes, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::lease::Lessor;
 use crate::state::{PreparedSnapshot, State};
@@ -25,6 +26,7 @@ pub(crate) struct StateMachine {
     lessor: Arc<Lessor>,
     checkpoints: Arc<Checkpoints>,
     log: LogStore,
+    applies: Operations,
 }
 
 /// Describes the state on disk, which openraft treats as its snapshot. It is flushed in the background, where
@@ -35,7 +37,12 @@ pub(crate) struct Flushed {
 
 impl StateMachine {
     pub(crate) fn new(state: Arc<State>, lessor: Arc<Lessor>, checkpoints: Arc<Checkpoints>, log: LogStore) -> Self {
-        Self { state, lessor, checkpoints, log }
+        Self { state, lessor, checkpoints, log, applies: Operations::default() }
+    }
+
+    /// The entry that is being applied, if any.
+    pub(super) fn applies(&self) -> Operations {
+        self.applies.clone()
     }
 
     /// Replaces a damaged database by a snapshot, and applies the entries after it again. Must run in the task that applies
@@ -80,6 +87,7 @@ impl StateMachine {
     }
 
     fn apply_one(&self, entry: EntryResponder<TypeConfig>) -> io::Result<()> {
+        let _applying = self.applies.begin();
         let (entry, responder) = entry;
         let position = entry.log_id;
         let batch = match entry.payload {
@@ -173,5 +181,41 @@ impl RaftSnapshotBuilder<TypeConfig> for Flushed {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         Ok(Snapshot { meta: self.state.flushed(), snapshot: SnapshotData::Flushed })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::stall::{StallCheck, Stalled};
+    use super::super::types::Entry;
+    use super::*;
+    use crate::metrics::Metrics;
+    use std::time::{Duration, Instant};
+
+    #[test]
+    fn an_entry_that_waits_for_the_index_counts_as_a_stall() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = store_wal::Options::new(directory.path().join("wal"));
+        let (log, recovered) = store_wal::Log::open(store_wal::Options { segment_bytes: 64 << 10, ..options }).unwrap();
+        let log = LogStore::new(log, &recovered, store_types::version::NEWEST).unwrap();
+        let commit_seconds = Metrics::new().commit_seconds().clone();
+        let state = State::open(&directory.path().join("state"), Duration::from_secs(600), commit_seconds).unwrap();
+        let state = Arc::new(state);
+        let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
+        let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
+        let machine = StateMachine::new(Arc::clone(&state), lessor, checkpoints, log);
+        let stall = StallCheck::new(Operations::default(), machine.applies(), Duration::ZERO);
+
+        let index = state.mvcc();
+        let entry = Entry { log_id: LogId::new_term_index(1, 1), payload: Payload::Blank };
+        let applying = std::thread::spawn(move || machine.apply_one((entry, None)));
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while stall.check(Instant::now()) != Err(Stalled::Apply) {
+            assert!(Instant::now() < deadline, "no stall was detected");
+            std::thread::yield_now();
+        }
+        drop(index);
+        applying.join().unwrap().unwrap();
+        assert_eq!(stall.check(Instant::now()), Ok(()));
     }
 }

@@ -67,9 +67,9 @@ async fn bug_14571_a_member_with_a_snapshot_rejects_what_the_others_reject() {
 }
 
 /// The operating system's disk, on which writes of the log wait while the gate is closed.
-struct GatedDisk {
-    inner: RealDisk,
-    open: watch::Receiver<bool>,
+pub(crate) struct GatedDisk {
+    pub(crate) inner: RealDisk,
+    pub(crate) open: watch::Receiver<bool>,
 }
 
 struct GatedFile {

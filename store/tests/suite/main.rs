@@ -9,6 +9,7 @@ mod cluster;
 mod conformance;
 mod consistency;
 mod full_disk;
+mod hanging_disk;
 mod lost_log;
 mod maintenance;
 mod members;

@@ -30,6 +30,7 @@ use crate::raft::receiver::SnapshotReceiver;
 use crate::raft::retention::Retention;
 use crate::raft::returning::ReturningClients;
 use crate::raft::settings;
+use crate::raft::stall::StallCheck;
 use crate::raft::state_machine::{Raft, StateMachine};
 use crate::raft::types::Node;
 use crate::state::State;
@@ -79,6 +80,7 @@ impl PreparedReplica {
         }
         let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
         let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
+        let machine = StateMachine::new(Arc::clone(&state), Arc::clone(&lessor), Arc::clone(&checkpoints), log.clone());
         let network = Network {
             member_id: identity.member_id,
             transport: Arc::clone(&transport),
@@ -87,8 +89,8 @@ impl PreparedReplica {
             known_committed: known_committed.clone(),
             peers: peers.clone(),
             inputs: config.inputs.clone(),
+            stall: Arc::new(StallCheck::new(log.writes(), machine.applies(), config.disk_stall_timeout)),
         };
-        let machine = StateMachine::new(Arc::clone(&state), Arc::clone(&lessor), Arc::clone(&checkpoints), log.clone());
         let settings = settings::settings(config, identity.cluster_id)?;
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
             .await
