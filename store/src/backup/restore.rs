@@ -25,8 +25,8 @@ use crate::raft::{RESTORED_POSITION, create_log};
 
 /// More writes per second than a cluster can apply. Revisions are raised by this for each second since the backup.
 const WRITES_PER_SECOND_MAX: i64 = 100_000;
-/// Raised by at least this much, in case clocks differ by hours.
-const RAISE_MIN: i64 = 1_000_000_000;
+/// Added if the clock is behind the backup's date or revision, in case clocks differ by hours.
+const CLOCK_MARGIN: i64 = 1_000_000_000;
 /// Assumed age of a snapshot of etcd, which has no date.
 const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -70,11 +70,8 @@ impl Origin {
     /// The revisions cannot be raised so far.
     pub fn new(archive: &Archive, raise: Option<i64>) -> Result<Self, RestoreError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let age = archive
-            .manifest()
-            .map_or(UNKNOWN_AGE, |manifest| now.saturating_sub(Duration::from_secs(manifest.created_unix_seconds)));
-        let (first, last) = (archive.first_revision(), archive.revision());
-        let raise = raise.unwrap_or_else(|| default_raise(first, last, age).max(raise_to_clock(last, now)));
+        let created = archive.manifest().map(|manifest| Duration::from_secs(manifest.created_unix_seconds));
+        let raise = raise.unwrap_or_else(|| default_raise(archive.first_revision(), archive.revision(), created, now));
         if raise < 1 || archive.revision().checked_add(raise).is_none() {
             return Err(RestoreError::Raise(raise));
         }
@@ -113,10 +110,19 @@ impl FromStr for Origin {
     }
 }
 
+/// The raise for a backup with revisions from `first` to `last`. `created` and `now` are Unix times. Revisions get ahead of the clock
+/// as little as possible: until it has caught up, the restore of another backup lowers them.
+fn default_raise(first: i64, last: i64, created: Option<Duration>, now: Duration) -> i64 {
+    let age = created.map_or(Some(UNKNOWN_AGE), |created| now.checked_sub(created));
+    let to_clock = raise_to_clock(last, now);
+    let margin = if age.is_some() && to_clock > 0 { 0 } else { CLOCK_MARGIN };
+    raise_above_served(first, last, age.unwrap_or_default()).saturating_add(margin).max(to_clock)
+}
+
 /// Raises the lowest revision of a backup, and so all others, above everything that was served since.
-fn default_raise(first: i64, last: i64, age: Duration) -> i64 {
-    let written = i64::try_from(age.as_secs()).unwrap_or(i64::MAX).saturating_mul(WRITES_PER_SECOND_MAX);
-    last.saturating_sub(first).saturating_add(written).saturating_add(RAISE_MIN)
+fn raise_above_served(first: i64, last: i64, age: Duration) -> i64 {
+    let seconds = i64::try_from(age.as_secs()).unwrap_or(i64::MAX).saturating_add(1);
+    last.saturating_sub(first).saturating_add(seconds.saturating_mul(WRITES_PER_SECOND_MAX))
 }
 
 /// The amount that raises `last` to the Unix time in microseconds, which is below 2^53 until the year 2255. A backup has no record
@@ -171,20 +177,40 @@ mod tests {
     use super::*;
 
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    const MINUTE: Duration = Duration::from_secs(60);
+    const NOW: Duration = Duration::from_secs(1_800_000_000);
 
     #[test]
     fn every_revision_ends_above_all_that_were_served() {
         for (first, last, age) in [(2, 2, DAY), (2, 5_000_000, DAY), (1_000_000_000, 1_000_000_100, 30 * DAY)] {
             let served_max = last + age.as_secs() as i64 * WRITES_PER_SECOND_MAX;
-            assert!(first + default_raise(first, last, age) > served_max);
+            assert!(first + default_raise(first, last, Some(NOW - age), NOW) > served_max);
         }
+    }
+
+    #[test]
+    fn restores_a_minute_apart_do_not_lower_revisions() {
+        let (first, last) = (2, 1_000_000);
+        let restored = |now| last + default_raise(first, last, Some(NOW - DAY), now);
+        // A backup of the restored cluster is restored, and then the old backup again.
+        let newer = restored(NOW) + 1_000;
+        let second = newer + default_raise(newer - last, newer, Some(NOW + MINUTE / 2), NOW + MINUTE);
+        let served_max = second + 60 * WRITES_PER_SECOND_MAX;
+        assert!(restored(NOW + 2 * MINUTE) - (last - first) > served_max);
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_the_backup_adds_a_margin() {
+        assert!(default_raise(2, 5, Some(NOW), MINUTE) > CLOCK_MARGIN, "behind its date");
+        let ahead = (NOW + MINUTE).as_micros() as i64;
+        assert!(default_raise(ahead, ahead, Some(NOW), NOW) > CLOCK_MARGIN, "behind its revision");
     }
 
     #[test]
     fn revisions_grow_steadily_over_many_restores() {
         let (mut first, mut last) = (2, 1_000_000);
         for _ in 0..1_000 {
-            let raise = default_raise(first, last, DAY);
+            let raise = default_raise(first, last, Some(NOW - DAY), NOW);
             (first, last) = (first + raise, last + raise);
         }
         // Clients that keep numbers as 64-bit floats are exact up to here.
