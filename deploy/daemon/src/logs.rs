@@ -1,12 +1,17 @@
 //! Logs on standard error or in files: text for people, JSON for machines; `RAFTSMAN_LOG` filters as `tracing`'s `EnvFilter`.
+//!
+//! A thread of its own writes the lines, so that a full pipe or a hanging disk blocks no caller. Before the process ends, call [`flush`]
+//! or log an event with the field `fatal = true`.
 
 mod limits;
+mod queue;
 
 use limits::Limited;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
+use std::io::Write;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,17 +25,36 @@ pub enum Format {
 
 /// Installs the process-wide subscriber; a second call changes nothing. `default_filter` counts where `RAFTSMAN_LOG` is unset.
 pub fn init(format: Format, default_filter: &str) {
-    install(format, default_filter, BoxMakeWriter::new(std::io::stderr));
+    install_queue(format, default_filter, vec![std::io::stderr()]);
 }
 
 /// Like [`init`], but writes each line to all of `outputs`.
 pub fn init_with_outputs(format: Format, default_filter: &str, outputs: Vec<File>) {
-    let writer =
-        outputs.into_iter().fold(BoxMakeWriter::new(std::io::sink), |all, file| BoxMakeWriter::new(all.and(file)));
-    install(format, default_filter, writer);
+    install_queue(format, default_filter, outputs);
 }
 
-fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) {
+/// Like [`init`], but each caller writes its own lines. For tools that must drop no line, or keep the order with other output.
+pub fn init_blocking(format: Format, default_filter: &str) {
+    if install(format, default_filter, BoxMakeWriter::new(std::io::stderr)) {
+        log_panics();
+    }
+}
+
+/// Waits until the lines that were logged so far are written, but at most 2 s.
+pub fn flush() {
+    queue::flush();
+}
+
+fn install_queue(format: Format, default_filter: &str, outputs: Vec<impl Write + Send + 'static>) {
+    if install(format, default_filter, BoxMakeWriter::new(queue::Sender::default())) {
+        let thread = std::thread::Builder::new().name("logs".into());
+        thread.spawn(move || queue::write_forever(outputs)).expect("a new process can start a thread");
+        log_panics();
+    }
+}
+
+/// Returns false if there is a subscriber already.
+fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) -> bool {
     let filter = EnvFilter::try_from_env("RAFTSMAN_LOG").unwrap_or_else(|_| EnvFilter::new(default_filter));
     // A failed write would be reported with `eprintln!`, which panics if standard error is a file on a full disk.
     let builder = tracing_subscriber::fmt().log_internal_errors(false).with_env_filter(filter).with_writer(writer);
@@ -38,10 +62,7 @@ fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) {
         Format::Text => builder.with_ansi(false).map_event_format(|inner| Limited::new(inner, format)).try_init(),
         Format::Json => builder.json().map_event_format(|inner| Limited::new(inner, format)).try_init(),
     };
-    match outcome {
-        Ok(()) => log_panics(),
-        Err(_) => tracing::debug!("logs were already set up"),
-    }
+    outcome.inspect_err(|_| tracing::debug!("logs were already set up")).is_ok()
 }
 
 /// Reports panics as log lines, with their format and limits. If the filter would hide them, they stay on standard error.
@@ -53,6 +74,8 @@ fn log_panics() {
         let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
         tracing::error!(thread = thread.name(), backtrace = backtrace.as_deref(), "{panic}");
+        // The panic can end the process.
+        flush();
     }));
 }
 
@@ -68,6 +91,7 @@ mod tests {
         if std::env::var_os(IN_CHILD).is_some() {
             init(format, "debug");
             events();
+            flush();
             return None;
         }
         let mut child = Command::new(std::env::current_exe().unwrap());
@@ -89,6 +113,43 @@ mod tests {
         let [flood, detail, other] = ["flood", "detail", "other"].map(|message| log.matches(message).count());
         assert!((100..2500).contains(&flood), "{flood}");
         assert_eq!((detail, other), (5000, 1));
+    }
+
+    #[test]
+    fn a_blocked_output_blocks_no_caller_and_loses_only_counted_lines() {
+        const LINES: usize = 1_000;
+        let events = || {
+            let _blocked = std::io::stderr().lock();
+            let (done, logged) = std::sync::mpsc::sync_channel(1);
+            std::thread::spawn(move || {
+                let filler = "x".repeat(10_000);
+                (0..LINES).for_each(|_| tracing::debug!(%filler, "detail"));
+                tracing::info!("newest");
+                done.send(()).unwrap();
+            });
+            logged.recv_timeout(std::time::Duration::from_secs(30)).unwrap();
+        };
+        let test = "a_blocked_output_blocks_no_caller_and_loses_only_counted_lines";
+        let Some(log) = log_of(test, Format::Text, events) else { return };
+        let reports = log.lines().filter_map(|line| line.split_once(" lines="));
+        let dropped: usize = reports.map(|(_, count)| count.parse::<usize>().unwrap()).sum();
+        assert!(dropped > 0 && log.contains("newest"));
+        assert_eq!(log.matches("detail").count() + dropped, LINES);
+    }
+
+    #[test]
+    fn a_fatal_line_is_written_before_the_caller_continues() {
+        let events: fn() = || {
+            let blocked = std::io::stderr().lock();
+            (0..10_000).for_each(|_| tracing::debug!("detail"));
+            drop(blocked);
+            tracing::error!(fatal = true, "the end");
+            std::process::exit(1)
+        };
+        let test = "a_fatal_line_is_written_before_the_caller_continues";
+        let Some(log) = log_of(test, Format::Text, events) else { return };
+        assert_eq!(log.matches("detail").count(), 10_000);
+        assert!(log.ends_with("the end fatal=true\n"));
     }
 
     #[test]
@@ -118,6 +179,7 @@ mod tests {
         if std::env::var_os(IN_CHILD).is_some() {
             init(Format::Text, "info");
             tracing::error!("this line is lost");
+            flush();
             return;
         }
         let output = Command::new(std::env::current_exe().unwrap())

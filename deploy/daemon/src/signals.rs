@@ -21,6 +21,7 @@ pub async fn shut_down_on_signal(supervisor: &Supervisor) -> std::io::Result<()>
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+        crate::logs::flush();
         std::process::exit(130);
     };
     supervisor.spawn_detached(second);

@@ -48,7 +48,13 @@ async fn a_server_reports_what_its_node_lacks_and_runs_without_it() -> Result<()
         Ok(())
     };
     until(responds).await.with_context(|| server.log_tail())?;
-    let log = std::fs::read_to_string(log)?;
+    // The server writes its log on another thread.
+    let is_logged = async || -> Result<()> {
+        ensure!(std::fs::read_to_string(&log)?.contains("this machine does not meet the requirements"), "no report");
+        Ok(())
+    };
+    until(is_logged).await.with_context(|| server.log_tail())?;
+    let log = std::fs::read_to_string(&log)?;
     let report = log.lines().find(|line| line.contains("this machine does not meet the requirements"));
     assert!(report.is_some_and(|line| line.contains("container runtime: ")), "{log}");
     Ok(())

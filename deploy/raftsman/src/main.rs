@@ -92,7 +92,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match parse_and_run() {
+    let outcome = parse_and_run();
+    daemon::logs::flush();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {}", message(&error));

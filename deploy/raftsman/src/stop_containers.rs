@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let _lock = wait_for_lock(&data_dir, || std::thread::sleep(LOCK_PERIOD))?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
     let has_installed_cni = last_settings.pod_network == Some(PodNetwork::Cni);
-    logs::init(logs::Format::Text, DEFAULT_LOG_FILTER);
+    logs::init_blocking(logs::Format::Text, DEFAULT_LOG_FILTER);
     let runtime = runtimes::one()?;
     let stopped = Tools::find().context("containers cannot be stopped").and_then(|tools| {
         let stopped = runtime.block_on(node::stop_containers(&directory, tools, has_installed_cni));

@@ -40,7 +40,7 @@ struct Summary {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     // Set RAFTSMAN_LOG to see the logs of all members.
-    daemon::logs::init(daemon::logs::Format::Text, "off");
+    daemon::logs::init_blocking(daemon::logs::Format::Text, "off");
     match arguments.bug.as_deref() {
         None => check_seeds(&arguments),
         Some("all") => find_bugs(&arguments, bugs::ALL),

@@ -83,7 +83,13 @@ impl Default for Environment {
 }
 
 fn abort(failure: &WriteFailure) {
-    tracing::error!(dir = %failure.dir.display(), error = %failure.source, "failed to write the log, aborting the process");
+    // With the field `fatal`, `daemon::logs` waits until this line and all earlier ones are written.
+    tracing::error!(
+        dir = %failure.dir.display(),
+        error = %failure.source,
+        fatal = true,
+        "failed to write the log, aborting the process"
+    );
     // The log subscriber may be missing or buffer its output, so print the error as well.
     // `eprintln!` would panic if standard error is a file on the failed disk, and only this thread would end.
     let _ = writeln!(std::io::stderr(), "{failure}: {}", failure.source);
