@@ -60,6 +60,13 @@ pub async fn run(registry: &Registry, advertise: Option<SocketAddr>) -> Result<(
     until_store_responds(async || run_once(registry, advertise).await).await
 }
 
+/// The reason why the server must not start with its ranges of Services, if there is one. Waits for the store, like [`run`]. An
+/// unreadable ServiceCIDR is no such reason, because only a running server lets an administrator repair it.
+pub(crate) async fn service_cidr_conflict(registry: &Registry) -> Option<String> {
+    let bootstrap = Bootstrap { registry, user: server() };
+    until_store_responds(async || service_cidr::conflict(&bootstrap).await).await.unwrap_or_default()
+}
+
 /// Repeats a step of the start while the store is unavailable; see [`run`].
 pub(crate) async fn until_store_responds<T>(attempt: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
     loop {

@@ -91,6 +91,8 @@ pub enum StartError {
     Audit(std::io::Error),
     #[error("failed to create the client for kubelets: {0}")]
     NodeClient(String),
+    #[error("{0}")]
+    ServiceCidr(String),
 }
 
 /// A running server.
@@ -173,6 +175,9 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let addresses: Arc<[SocketAddr]> = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
 
     let advertise = config.advertise.or_else(|| addresses.iter().find(|address| is_reachable(address)).copied());
+    if let Some(conflict) = bootstrap::service_cidr_conflict(&registry).await {
+        return Err(StartError::ServiceCidr(conflict));
+    }
     let hooks = Hooks::default();
     // After a rejection, the keeper takes over these tasks.
     if bootstrap::run(&registry, advertise).await.is_ok() {

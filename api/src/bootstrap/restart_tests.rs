@@ -45,6 +45,40 @@ async fn another_service_range_causes_a_warning_but_a_second_family_does_not() {
     }
 }
 
+#[tokio::test]
+async fn another_service_range_is_a_conflict_until_a_change_has_begun() {
+    let (store, registry) = cluster().await;
+    let bootstrap = Bootstrap { registry: &registry, user: server() };
+    let kind = bootstrap.kind("networking.k8s.io", "servicecidrs").unwrap();
+    let conflicts = async |range: &str| {
+        let storage = Storage::new(Arc::<MemoryStore>::clone(&store), ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: range.parse().unwrap(), node_ports: 30_000..=30_099 };
+        let restarted = Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings);
+        service_cidr_conflict(&restarted).await.is_some()
+    };
+    for range in ["10.96.0.0/24", "10.96.0.0/24,fd96::/112"] {
+        assert!(!conflicts(range).await, "{range}");
+    }
+    for range in ["10.97.0.0/24", "10.96.0.0/16", "fd96::/112,10.96.0.0/24"] {
+        assert!(conflicts(range).await, "{range}");
+    }
+
+    let next = serde_json::json!({"metadata": {"name": "next"}, "spec": {"cidrs": ["10.97.0.0/24", "fd97::/112"]}});
+    bootstrap.create(kind, next).await.unwrap();
+    for (range, wanted) in [("10.97.0.0/24", false), ("10.97.0.0/24,fd98::/112", true), ("10.98.0.0/24", true)] {
+        assert_eq!(conflicts(range).await, wanted, "{range}");
+    }
+
+    let hold = |current: &Value| {
+        let mut held = current.clone();
+        held["metadata"]["finalizers"] = serde_json::json!(["networking.k8s.io/service-cidr-finalizer"]);
+        Ok(held)
+    };
+    registry.update(kind, &bootstrap.cx(""), "kubernetes", crate::registry::Part::Main, hold).await.unwrap();
+    registry.delete(kind, &bootstrap.cx(""), "kubernetes", &DeleteOptions::default()).await.unwrap();
+    assert!(!conflicts("10.98.0.0/24").await);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_server_starts_with_a_full_store_and_writes_new_defaults_later() {
     let (store, registry) = cluster().await;

@@ -4,6 +4,7 @@ use super::Bootstrap;
 use crate::registry::{Cx, Part};
 use api_machinery::status::{Status, reason};
 use api_machinery::{time, value};
+use api_storage::ListOptions;
 use serde_json::{Value, json};
 
 const NAME: &str = "kubernetes";
@@ -28,8 +29,41 @@ pub(super) async fn write(bootstrap: &Bootstrap<'_>) -> Result<(), Status> {
     }
 }
 
-/// A warning if the stored ranges differ from the settings. As in kube-apiserver, the server still starts, because a planned change
-/// of the ranges passes through this state.
+/// The reason to reject the start, if the settings have other ranges than the cluster and no change of them has begun.
+///
+/// kube-apiserver starts in this case. That is not safe here, because this server takes addresses for Services and for its certificate
+/// from the flag.
+pub(super) async fn conflict(bootstrap: &Bootstrap<'_>) -> Result<Option<String>, Status> {
+    let kind = bootstrap.kind("networking.k8s.io", "servicecidrs")?;
+    let Some(found) = bootstrap.find(kind, "", NAME).await? else { return Ok(None) };
+    let own = configured(bootstrap);
+    if agrees(&found, &own) || !found["metadata"]["deletionTimestamp"].is_null() {
+        return Ok(None);
+    }
+    let fail = |error| kind.status(&error, "");
+    for other in kind.store()?.list(ListOptions::default()).await.map_err(fail)?.items {
+        if agrees(&other.decode().map_err(fail)?, &own) {
+            return Ok(None);
+        }
+    }
+    let (stored, own) = (as_flag(&found["spec"]["cidrs"]), as_flag(&own));
+    Ok(Some(format!(
+        "--service-cidr is {own}, but the ServiceCIDR {NAME} has {stored}: start with --service-cidr {stored}; to add or \
+         replace a range, see \"The range of Services\" in node/NETWORK.md"
+    )))
+}
+
+/// True if a ServiceCIDR has these ranges. Either side may lack the second range, because servers get a new IP family one by one.
+fn agrees(object: &Value, cidrs: &Value) -> bool {
+    let stored = value::items_at(object, &["spec", "cidrs"]);
+    stored.iter().zip(cidrs.as_array().into_iter().flatten()).all(|(stored, own)| stored == own)
+}
+
+fn as_flag(cidrs: &Value) -> String {
+    cidrs.as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
+}
+
+/// A warning if the stored ranges differ from the settings, as they do during a change.
 pub(super) async fn mismatch(bootstrap: &Bootstrap<'_>) -> Result<Option<String>, Status> {
     let kind = bootstrap.kind("networking.k8s.io", "servicecidrs")?;
     let Some(found) = bootstrap.find(kind, "", NAME).await? else { return Ok(None) };
@@ -37,8 +71,8 @@ pub(super) async fn mismatch(bootstrap: &Bootstrap<'_>) -> Result<Option<String>
     Ok((*stored != own).then(|| {
         format!(
             "--service-cidr is {own}, but the ServiceCIDR {NAME} has {stored}: new Services get addresses from the flag's range, \
-             and pods may fail to reach them or the API server; restart with the stored range, and create another ServiceCIDR \
-             if you need more addresses"
+             and pods may fail to reach them or the API server; restart with the stored range, or complete the change as \
+             node/NETWORK.md describes"
         )
     }))
 }

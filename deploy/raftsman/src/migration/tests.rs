@@ -427,6 +427,9 @@ fn input_that_does_not_fit_together_is_rejected() {
     }
     let mut old = Old::small();
     assert!(old.failure(&format!("{WITH_KEYS} --service-cidr 10.0.0.0/8")).contains("not the first address"));
+    let range = json!({"spec": {"cidrs": ["10.112.0.0/12"]}});
+    old.put("servicecidrs", "networking.k8s.io/v1", "ServiceCIDR", "kubernetes", range);
+    assert!(old.failure(&format!("{WITH_KEYS} --service-cidr 10.112.0.0/16")).contains("has 10.112.0.0/12"));
     old.set(DEFINITION, definition(true));
     assert!(old.failure(WITH_KEYS).contains("spec.preserveUnknownFields must be false"));
     old.values.clear();

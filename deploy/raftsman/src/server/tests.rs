@@ -192,3 +192,14 @@ fn a_server_warns_about_a_missing_ca_key() {
     std::fs::remove_file(pki.key_file("ca")).expect("removed");
     assert!(log_of_start().contains("/ca.key is missing"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_does_not_start_with_another_service_range() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (mut config, stages) = (config(&folder.path().join("data")), super::Stages::default());
+    let first = super::start_control_plane(&config, &stages).await.expect("the first start");
+    stages.shut_down(&first.api, &first.member).await.expect("stopped");
+    config.service_cidr = "10.97.0.0/16".parse().expect("a network");
+    let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+    assert!(error.to_string().contains("start with --service-cidr 10.96.0.0/16;"), "{error:#}");
+}

@@ -108,7 +108,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that the address at which pods reach the API stays the same.
+    /// Checks that the address at which pods reach the API stays the same, and that the server will accept the range.
     pub(super) fn check_service_cidr(&self, cidr: IpNet) -> Result<()> {
         let address = value::str_or_empty(self.get(SERVICE), &["spec", "clusterIP"]);
         let Ok(address) = address.parse::<IpAddr>() else { return Ok(()) };
@@ -116,7 +116,20 @@ impl Cluster {
             cidr.hosts().find(|host| *host != cidr.network()) == Some(address),
             "the Service kubernetes has {address}, which is not the first address of {cidr}: give --service-cidr"
         );
+        // If the stored range lacks the address, the old cluster was changing to another range.
+        if let Some(stored) = self.service_ranges().into_iter().find(|stored| stored.contains(&address)) {
+            ensure!(
+                stored == cidr,
+                "--service-cidr is {cidr}, but the ServiceCIDR kubernetes has {stored}: import without that flag"
+            );
+        }
         Ok(())
+    }
+
+    /// The ranges of the ServiceCIDR `kubernetes`. Old versions of Kubernetes have none.
+    fn service_ranges(&self) -> Vec<IpNet> {
+        let stored = value::items_at(self.get(SERVICE_CIDR), &["spec", "cidrs"]).iter();
+        stored.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect()
     }
 
     /// Completes the given settings. `names` are those of the old serving certificate. Also returns warnings.
@@ -127,8 +140,7 @@ impl Cluster {
         api.check_one_etcd()?;
         let pki = kubeadm["certificatesDir"].as_str().unwrap_or(CERTIFICATES_DIR);
         let mut warnings = api.warnings(&given, Path::new(pki))?;
-        let stored = value::items_at(self.get(SERVICE_CIDR), &["spec", "cidrs"]).iter();
-        let stored: Vec<IpNet> = stored.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect();
+        let stored = self.service_ranges();
         let service_cidr = Networks::new(&stored).or(Networks::new(&api.list("service-cluster-ip-range")?)).ok();
         // kubeadm puts the address of the machine after that of the Service.
         let is_own = |ip: &IpAddr| {
