@@ -206,18 +206,22 @@ fn check_lost_store(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// Adds the remedies if a server fails to join because it has lost its store.
+/// Adds the remedies if a server that has run before fails to join. The store tries to join only if it lacks `identity.json`.
 fn store_error(config: &Config, error: store::StartError) -> anyhow::Error {
-    if !matches!(error, store::StartError::Join(_)) || !has_lost_store(config) {
+    if !matches!(error, store::StartError::Join(_)) || !kubeconfig::path(&config.data_dir).exists() {
         return error.into();
     }
+    let store = config.data_dir.join("store");
+    let loss = match has_lost_store(config) {
+        true => format!("{} is missing or empty, but a server has run here: mount it or put it back", store.display()),
+        false => format!("{} is missing: put back a copy of it", store.join("identity.json").display()),
+    };
     anyhow!(
-        "{error}\n{} is missing or empty, but a server has run here: mount it or put it back. To join again, delete it and {}, \
-         and run `raftsman member replace {}` on another server (`member add` if it was removed). If no server has its store, \
-         use `raftsman restore`",
-        config.data_dir.join("store").display(),
-        config.data_dir.join(join::client::JOINED_FILE).display(),
-        config.name
+        "{error}\n{loss}. To join again, run `raftsman member replace {}` on another server (`member add` if it was removed), \
+         delete {} and {}, and start with the new token. If no other server has its store, use `raftsman restore`",
+        config.name,
+        store.display(),
+        config.data_dir.join(join::client::JOINED_FILE).display()
     )
 }
 

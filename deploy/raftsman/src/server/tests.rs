@@ -177,6 +177,19 @@ async fn a_joined_server_that_lost_its_store_explains_how_to_join_again() {
     }
 }
 
+#[tokio::test]
+async fn a_joined_server_that_lost_only_its_identity_explains_how_to_join_again() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let config = Config { has_joined: true, ..config(folder.path()) };
+    Pki::create(&folder.path().join("pki")).expect("keys");
+    std::fs::write(crate::kubeconfig::path(folder.path()), "").expect("a kubeconfig");
+    std::fs::create_dir_all(folder.path().join("store/wal")).expect("a log");
+    let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
+    for advice in ["store/identity.json is missing", "member replace", "joined.toml"] {
+        assert!(error.to_string().contains(advice), "{error:#}");
+    }
+}
+
 #[test]
 fn a_server_warns_about_a_missing_ca_key() {
     let folder = tempfile::tempdir().expect("a folder");
