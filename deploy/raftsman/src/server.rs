@@ -152,12 +152,7 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     }
     let member =
         store::start(store_config(config, &pki), &stages.store).await.map_err(|error| store_error(config, error))?;
-    let settings_file = config.data_dir.join(backup::SETTINGS_FILE);
-    let save_settings = || files::write_private(&settings_file, config.settings_toml.as_bytes());
-    // A restore recognizes the backup of a server by this file.
-    if !settings_file.exists() {
-        save_settings()?;
-    }
+    save_first_settings(config)?;
     // Before the API server, which does not start without a quorum.
     backup::socket::serve(&config.data_dir, member.backups(), &stages.store);
     let admission = Admission::new(config, &pki, member.members(), &stages.api);
@@ -178,8 +173,6 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
         started = start => started?,
         never = certificates::renew_during_start(&pki) => match never {},
     };
-    // Backups find the encryption keys through this file, so it changes when the API server begins to write with them.
-    save_settings()?;
     // The first and only time.
     let _ = reported_api.set(api.clone());
     Ok(ControlPlane { pki, certificates, authorities, member, api })
@@ -237,9 +230,20 @@ async fn start_api(
     keys.keep(&stages.api);
     let api_config = api_config(config, pki, certificates.material(), store, keys.encryption())?;
     let api = api::server::start(api_config, &stages.api).await?;
+    // Backups find the encryption keys through this file, so it changes when the API server begins to write with them.
+    save_settings(config)?;
     reencrypt::serve(&config.data_dir, keys, api.clone(), &stages.api);
     write_kubeconfig(config, pki, &api)?;
     Ok(api)
+}
+
+/// Writes `settings.toml` unless it exists. A restore recognizes the backup of a server by this file.
+fn save_first_settings(config: &Config) -> Result<()> {
+    if config.data_dir.join(backup::SETTINGS_FILE).exists() { Ok(()) } else { save_settings(config) }
+}
+
+fn save_settings(config: &Config) -> Result<()> {
+    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())
 }
 
 fn store_config(config: &Config, pki: &Pki) -> store::Config {

@@ -3,11 +3,11 @@
 mod failover;
 
 use super::certificates::{Certificates, Running};
-use super::{Keys, Stages, run_clients, start_api, status};
+use super::{Keys, Stages, run_clients, save_first_settings, start_api, status};
 use crate::config::{Config, EtcdSettings};
+use crate::files;
 use crate::join::{hash, hex};
 use crate::pki::Pki;
-use crate::{backup, files};
 use anyhow::{Context, Result, ensure};
 use daemon::{OnError, TaskKind};
 use failover::Failover;
@@ -36,7 +36,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     let _lock = files::lock(&data_dir.join(FOLDER), || format!("a server is running on {}", data_dir.display()))?;
     let pki = Pki::of_server(data_dir)?;
     let certificates = Certificates::open(config, &pki)?;
-    files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    save_first_settings(config)?;
     let reported_api = status::serve(config, None, &stages.api);
     // Without a member of the store, the threads of consensus have no other work.
     let idle = stages.store.runtime().cloned().unwrap_or_else(tokio::runtime::Handle::current);

@@ -216,3 +216,16 @@ async fn a_server_does_not_start_with_another_service_range() {
     let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
     assert!(error.to_string().contains("start with --service-cidr 10.96.0.0/16;"), "{error:#}");
 }
+
+#[tokio::test]
+async fn a_failed_start_with_etcd_keeps_the_settings() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (data_dir, missing) = (folder.path(), folder.path().join("missing"));
+    let text = format!("data-dir = {data_dir:?}\netcd-servers = 'https://192.0.2.1:2379'\netcd-cafile = {missing:?}");
+    let config = toml::from_str::<Settings>(&text).expect("settings").resolve().expect("a configuration");
+    std::fs::write(data_dir.join("settings.toml"), "# last").expect("settings");
+    let etcd = config.etcd.as_ref().expect("settings of etcd");
+    let error = super::etcd::serve(&config, etcd, &super::Stages::default()).await.expect_err("no CA of etcd");
+    assert!(format!("{error:#}").contains(&missing.display().to_string()), "{error:#}");
+    assert_eq!(std::fs::read_to_string(data_dir.join("settings.toml")).expect("settings"), "# last");
+}
