@@ -3,6 +3,7 @@
 use crate::{bootstrap_tokens, tokens};
 use api_client::{Cached, Delta, Informer, InformerFactory};
 use daemon::Supervisor;
+use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -36,6 +37,22 @@ pub(crate) type MetadataInformer = Informer<PartialObjectMeta<DynamicObject>>;
 
 /// An informer, and the part of the term in which its kind is served.
 type Running = (Arc<MetadataInformer>, Supervisor);
+
+/// The first full list of an informer of any kind. One object that cannot be decrypted keeps it from arriving.
+pub(crate) trait FirstList: Send + Sync {
+    fn has_arrived(&self) -> bool;
+    fn arrival(&self) -> BoxFuture<'_, ()>;
+}
+
+impl<K: Cached> FirstList for Informer<K> {
+    fn has_arrived(&self) -> bool {
+        self.is_synced()
+    }
+
+    fn arrival(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.synced())
+    }
+}
 
 /// One informer per kind. Those with all objects of a kind are shared with the rest of the process.
 pub struct Informers {
@@ -147,13 +164,18 @@ impl Informers {
     }
 
     /// Calls `handler` with the metadata of each object of a kind, now and after each change, and with true if the object was
-    /// deleted. Returns false if there is no informer with all objects of the kind.
-    pub(crate) fn on_metadata(&self, kind: &ApiResource, handler: impl Fn(&ObjectMeta, bool) + Send + 'static) -> bool {
+    /// deleted. Returns the first list of the informer, or `None` if there is no informer with all objects of the kind.
+    pub(crate) fn on_metadata(
+        &self,
+        kind: &ApiResource,
+        handler: impl Fn(&ObjectMeta, bool) + Send + 'static,
+    ) -> Option<Arc<dyn FirstList>> {
         macro_rules! find {
             ($($informer:ident)*) => {
                 $(if is_kind(&self.$informer, kind) {
                     on_metadata(&self.$informer, handler);
-                    return true;
+                    let list: Arc<dyn FirstList> = self.$informer.clone();
+                    return Some(list);
                 })*
             };
         }
@@ -162,10 +184,10 @@ impl Informers {
             endpoints endpoint_slices namespaces nodes service_accounts cluster_roles signing_requests
             pod_certificate_requests service_cidrs ip_addresses autoscalers attachments csi_drivers trust_bundles
             migrations resource_claims claim_templates resource_slices taint_rules);
-        false
+        None
     }
 
-    /// The informer with the metadata of a kind for which [`Self::on_metadata`] returns false. The first caller starts it.
+    /// The informer with the metadata of a kind for which [`Self::on_metadata`] returns `None`. The first caller starts it.
     pub(crate) fn metadata(&self, client: &Client, kind: &ApiResource, term: &Supervisor) -> Arc<MetadataInformer> {
         let mut informers = self.metadata.lock();
         let (informer, _) = informers.entry((kind.api_version.clone(), kind.plural.clone())).or_insert_with(|| {
@@ -229,51 +251,6 @@ impl Informers {
             metadata: Mutex::default(),
         }
     }
-
-    /// Waits until the first list of every kind except Secrets has arrived. One Secret that cannot be decrypted fails their list,
-    /// so only the controllers that need all of them wait for it.
-    pub async fn synced(&self) {
-        tokio::join!(
-            self.deployments.synced(),
-            self.replica_sets.synced(),
-            self.daemon_sets.synced(),
-            self.stateful_sets.synced(),
-            self.revisions.synced(),
-            self.replication_controllers.synced(),
-            self.jobs.synced(),
-            self.cron_jobs.synced(),
-            self.budgets.synced(),
-            self.claims.synced(),
-            self.volumes.synced(),
-            self.volume_classes.synced(),
-            self.storage_classes.synced(),
-            self.pods.synced(),
-            self.quotas.synced(),
-            self.services.synced(),
-            self.endpoints.synced(),
-            self.endpoint_slices.synced(),
-            self.namespaces.synced(),
-            self.nodes.synced(),
-            self.service_accounts.synced(),
-            self.cluster_roles.synced(),
-            self.signing_requests.synced(),
-            self.pod_certificate_requests.synced(),
-            self.service_cidrs.synced(),
-            self.ip_addresses.synced(),
-            self.autoscalers.synced(),
-            self.attachments.synced(),
-            self.csi_drivers.synced(),
-            self.trust_bundles.synced(),
-            self.migrations.synced(),
-            self.resource_claims.synced(),
-            self.claim_templates.synced(),
-            self.resource_slices.synced(),
-            self.taint_rules.synced(),
-            self.cluster_info.synced(),
-            self.root_ca_config_maps.synced(),
-            self.node_leases.synced(),
-        );
-    }
 }
 
 fn is_kind<K: Resource<DynamicType = ()>>(_: &Informer<K>, kind: &ApiResource) -> bool {
@@ -283,20 +260,4 @@ fn is_kind<K: Resource<DynamicType = ()>>(_: &Informer<K>, kind: &ApiResource) -
 /// Calls `handler` as described at [`Informers::on_metadata`].
 pub(crate) fn on_metadata<K: Cached>(informer: &Informer<K>, handler: impl Fn(&ObjectMeta, bool) + Send + 'static) {
     informer.on_change(move |delta| handler(delta.object().meta(), matches!(delta, Delta::Deleted(_))));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use api_client::testing::Server;
-    use std::time::Duration;
-
-    #[tokio::test(start_paused = true)]
-    async fn controllers_start_although_secrets_cannot_be_listed() {
-        let (server, term) = (Server::default(), Supervisor::new());
-        server.fail_requests(Some(500));
-        let secrets = || Informer::<Secret>::start(Api::all(server.client()), WatchParams::default(), &term);
-        let informers = Informers { token_secrets: secrets(), bootstrap_secrets: secrets(), ..Informers::detached() };
-        assert!(tokio::time::timeout(Duration::from_secs(60), informers.synced()).await.is_ok());
-    }
 }

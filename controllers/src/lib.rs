@@ -59,7 +59,8 @@ pub use context::{ClientFor, Context, Options, SignCertificate, SignToken};
 pub use informers::Informers;
 pub use selection::{Selection, SelectionError};
 
-/// Starts the selected controllers. They run until the token of the context's supervisor is cancelled.
+/// Starts each selected controller as soon as its informers are synced. They run until the token of the context's
+/// supervisor is cancelled.
 pub fn start(context: &Context) {
     context.options.selection.start(context);
 }

@@ -1,10 +1,11 @@
 //! Helpers for tests of several controllers: a context without watches, and a client that reports its requests.
 
 use crate::{Context, Informers, Options};
-use api_client::Recorder;
 use api_client::testing::Server;
+use api_client::{Cached, Informer, Recorder};
 use daemon::Supervisor;
-use kube::Client;
+use kube::api::WatchParams;
+use kube::{Api, Client, Resource};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,6 +18,13 @@ pub(crate) fn typed<K: serde::de::DeserializeOwned>(object: serde_json::Value) -
 /// Creates a recorder whose events are lost.
 pub(crate) fn recorder() -> Recorder {
     Recorder::start(Server::default().client(), "test", &Supervisor::new())
+}
+
+/// Starts an informer whose lists fail.
+pub(crate) fn unlisted<K: Cached + Resource<DynamicType = ()>>(term: &Supervisor) -> Arc<Informer<K>> {
+    let server = Server::default();
+    server.fail_requests(Some(500));
+    Informer::start(Api::all(server.client()), WatchParams::default(), term)
 }
 
 /// Creates a context whose informers the test updates.

@@ -141,19 +141,25 @@ impl Collector {
             watch.iter().flat_map(|watch| watch.index().list()).for_each(|object| self.forget(uid(&object.metadata)));
         }
         for kind in served {
-            if self.kinds.contains(&kind) {
-                continue;
+            if !self.kinds.contains(&kind) {
+                self.add_kind(kind, context);
             }
-            let mut watch = None;
-            if kinds::is_collected(&kind) && !context.informers.on_metadata(&kind.resource, self.observer(&kind)) {
-                let informer = context.informers.metadata(&self.client, &kind.resource, &context.supervisor);
-                on_metadata(&informer, self.observer(&kind));
-                watch = Some(informer);
-            }
-            self.kinds.add(kind, watch);
         }
         self.is_switching.store(false, Ordering::SeqCst);
         Ok(())
+    }
+
+    pub(super) fn add_kind(self: &Arc<Self>, kind: Kind, context: &Context) {
+        if !kinds::is_collected(&kind) {
+            return self.kinds.add(kind, None);
+        }
+        let shared = context.informers.on_metadata(&kind.resource, self.observer(&kind));
+        if let Some(list) = shared {
+            return self.kinds.add_shared(kind, list);
+        }
+        let informer = context.informers.metadata(&self.client, &kind.resource, &context.supervisor);
+        on_metadata(&informer, self.observer(&kind));
+        self.kinds.add(kind, Some(informer));
     }
 
     fn observer(self: &Arc<Self>, kind: &Kind) -> impl Fn(&ObjectMeta, bool) + Send + 'static {

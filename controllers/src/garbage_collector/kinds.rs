@@ -2,7 +2,7 @@
 
 use super::graph::Identity;
 use crate::discover::Kind;
-use crate::informers::MetadataInformer;
+use crate::informers::{FirstList, MetadataInformer};
 use kube::api::DynamicObject;
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -26,6 +26,8 @@ pub(super) struct Kinds(Mutex<HashMap<Name, Entry>>);
 struct Entry {
     kind: Kind,
     watch: Option<Watch>,
+    /// The list of `watch` or of a shared informer; `None` if the kind is not collected.
+    list: Option<Arc<dyn FirstList>>,
     added: Instant,
 }
 
@@ -35,7 +37,13 @@ impl Kinds {
     }
 
     pub(super) fn add(&self, kind: Kind, watch: Option<Watch>) {
-        self.0.lock().insert(name(&kind), Entry { kind, watch, added: Instant::now() });
+        let list = watch.clone().map(|watch| watch as Arc<dyn FirstList>);
+        self.0.lock().insert(name(&kind), Entry { kind, watch, list, added: Instant::now() });
+    }
+
+    /// Adds a kind that is observed through an informer of the other controllers.
+    pub(super) fn add_shared(&self, kind: Kind, list: Arc<dyn FirstList>) {
+        self.0.lock().insert(name(&kind), Entry { kind, watch: None, list: Some(list), added: Instant::now() });
     }
 
     /// Removes and returns the kinds that differ from those that are served now.
@@ -67,17 +75,20 @@ impl Kinds {
     pub(super) fn unsynced(&self, age_max: Duration) -> Vec<String> {
         let kinds = self.0.lock();
         let unsynced = kinds.iter().filter(|(_, entry)| {
-            entry.watch.as_ref().is_some_and(|watch| !watch.is_synced()) && entry.added.elapsed() < age_max
+            entry.list.as_ref().is_some_and(|list| !list.has_arrived()) && entry.added.elapsed() < age_max
         });
         unsynced.map(|((api_version, kind), _)| format!("{api_version} {kind}")).collect()
     }
 
     /// Waits until the first list of every kind has arrived.
     pub(super) async fn synced(&self) {
-        let watches: Vec<Watch> = self.0.lock().values().filter_map(|entry| entry.watch.clone()).collect();
-        for watch in watches {
-            watch.synced().await;
+        for list in self.lists() {
+            list.arrival().await;
         }
+    }
+
+    fn lists(&self) -> Vec<Arc<dyn FirstList>> {
+        self.0.lock().values().filter_map(|entry| entry.list.clone()).collect()
     }
 }
 

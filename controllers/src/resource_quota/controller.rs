@@ -220,7 +220,7 @@ impl Controller {
     /// Observes the deletions of a kind from now on.
     fn watch(self: &Arc<Self>, kind: &Kind) {
         let mut watched = self.watched.lock();
-        let has_informer = || self.informers.on_metadata(&kind.resource, self.observer(kind));
+        let has_informer = || self.informers.on_metadata(&kind.resource, self.observer(kind)).is_some();
         let Some(known) =
             watched.entry(group_resource(kind).to_string()).or_insert_with(|| (!has_informer()).then(Weak::new))
         else {

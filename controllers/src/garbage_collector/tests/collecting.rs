@@ -8,9 +8,10 @@ use crate::testing;
 use api_client::testing::Server;
 use api_client::worker::Next;
 use api_client::{Informer, Key};
-use kube::core::ApiResource;
+use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A server, and a collector that watches its ConfigMaps and Nodes.
@@ -220,6 +221,23 @@ async fn a_deletion_that_needs_all_dependents_waits_for_the_lists_of_all_kinds()
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), ["owner"]);
     supervisor.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
+async fn orphaning_waits_for_the_list_of_a_shared_informer() {
+    let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN])]);
+    cluster.watch();
+    let mut context = testing::context(&cluster.server.client());
+    let jobs = testing::unlisted(&context.supervisor);
+    Arc::get_mut(&mut context.informers).unwrap().jobs = jobs;
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("batch", "v1", "Job"));
+    let verbs = ["list", "watch", "delete"].map(str::to_owned).into();
+    let collector = Arc::new(cluster.collector);
+    collector.add_kind(Kind { resource, namespaced: true, is_preferred: true, verbs }, &context);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let next = collector.work(&Key::new(ORPHAN, "owner")).await.unwrap();
+    assert_eq!(next, Next::After(Duration::from_secs(1)));
+    context.supervisor.shut_down();
 }
 
 #[tokio::test(start_paused = true)]

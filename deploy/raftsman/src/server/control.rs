@@ -56,7 +56,7 @@ pub(super) async fn start(
     if !config.disabled.contains(&Component::Controllers) {
         elections.compete(CONTROLLER_MANAGER, "kube-controller-manager", move |term, fence| {
             let (handle, shared, options) = (handle.clone(), shared.clone(), Arc::clone(&options));
-            async move { run_controllers(&handle, &shared, options, &term, &fence).await }
+            async move { start_controllers(&handle, &shared, options, &term, &fence) }
         });
     }
     super::network::start_controllers(config, api, informers.clone(), &elections);
@@ -95,16 +95,9 @@ async fn scheduler_config(config: &Config) -> Result<scheduler::Config> {
     scheduler::Config::parse(&text, crate::https::client).await.with_context(flag)
 }
 
-async fn run_controllers(
-    api: &Handle,
-    factory: &InformerFactory,
-    options: Arc<Options>,
-    term: &Supervisor,
-    fence: &Fence,
-) {
+fn start_controllers(api: &Handle, factory: &InformerFactory, options: Arc<Options>, term: &Supervisor, fence: &Fence) {
     let client = clients::component(api, CONTROLLER_MANAGER, fence);
     let informers = Arc::new(Informers::start(factory, &client, term));
-    informers.synced().await;
     let context = Context {
         client: client.clone(),
         client_for: clients::controllers(api, fence),
