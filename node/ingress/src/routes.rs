@@ -3,6 +3,8 @@
 use api_client::{Index, Key};
 use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, ServiceBackendPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use percent_encoding::percent_decode_str;
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -50,6 +52,19 @@ struct Path {
     target: Target,
 }
 
+impl Path {
+    /// The higher rank wins. Rules of the same rank that match one request are spellings of the same path.
+    fn rank(&self) -> (bool, usize) {
+        (self.is_exact, self.normalized.len())
+    }
+
+    /// True if the path has a final slash only after normalization, such as `/a/.`. Such a rule applies only to its own spelling,
+    /// and leaves `/a/` to the other rules.
+    fn is_literal(&self) -> bool {
+        self.normalized.ends_with(b"/") && !self.path.ends_with('/')
+    }
+}
+
 /// A port of a Service. The name is empty for a backend that is another kind of resource.
 #[derive(Clone)]
 pub(crate) struct Target {
@@ -76,7 +91,7 @@ impl Routes {
             }
         }
         for host in routes.hosts.values_mut() {
-            host.paths.sort_by_key(|path| Reverse((path.is_exact, path.normalized.len())));
+            host.paths.sort_by_key(|path| Reverse(path.rank()));
         }
         routes
     }
@@ -85,13 +100,21 @@ impl Routes {
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Target> {
         let host = for_host(&self.hosts, host)?;
         let normalized = normalize(path);
-        let Some(rule) = host.paths.iter().find(|rule| is_match(&normalized, &rule.normalized, rule.is_exact)) else {
-            return host.default.as_ref();
-        };
-        // The backend gets the original path and may not normalize it, so both forms must match.
-        let is_spelling = |other: &&Path| other.is_exact == rule.is_exact && other.normalized == rule.normalized;
-        let mut spellings = host.paths.iter().filter(is_spelling);
-        spellings.find(|rule| is_match(path.as_bytes(), rule.path.as_bytes(), rule.is_exact)).map(|rule| &rule.target)
+        // The rank of the best rule that matches only the normalized path.
+        let mut misspelled: Option<(bool, usize)> = None;
+        for rule in host.paths.iter().filter(|rule| is_match(&normalized, &rule.normalized, rule.is_exact)) {
+            if misspelled.is_some_and(|rank| rank != rule.rank()) {
+                break;
+            }
+            // The backend gets the original path and may not normalize it, so both forms must match.
+            if is_match(path.as_bytes(), rule.path.as_bytes(), rule.is_exact) {
+                return Some(&rule.target);
+            }
+            if !rule.is_literal() {
+                misspelled = Some(rule.rank());
+            }
+        }
+        host.default.as_ref().filter(|_| misspelled.is_none())
     }
 
     fn add(&mut self, ingress: &Ingress) {
@@ -107,7 +130,8 @@ impl Routes {
             for rule in http.iter().flat_map(|http| &http.paths) {
                 let (path, is_exact) = (rule.path.as_deref().unwrap_or_default(), rule.path_type == "Exact");
                 let path = if is_exact { path } else { path.trim_end_matches('/') }.to_owned();
-                host.paths.push(Path { normalized: normalize(&path), path, is_exact, target: target(&rule.backend) });
+                let normalized = normalize(&path).into_owned();
+                host.paths.push(Path { normalized, path, is_exact, target: target(&rule.backend) });
             }
         }
         let mut secrets = HashMap::new();
@@ -142,11 +166,13 @@ fn is_match(path: &[u8], rule: &[u8], is_exact: bool) -> bool {
 }
 
 /// The path as most backends read it: decoded, and without repeated slashes and `.` segments.
-fn normalize(path: &str) -> Vec<u8> {
-    let (mut normalized, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
-    while let Some((first, after)) = rest.split_first() {
-        let (byte, after) = split_escape(rest).unwrap_or((*first, after));
-        rest = after;
+fn normalize(path: &str) -> Cow<'_, [u8]> {
+    let decoded: Cow<'_, [u8]> = percent_decode_str(path).into();
+    if !decoded.windows(2).any(|pair| matches!(pair, [b'/', b'/' | b'.'])) {
+        return decoded;
+    }
+    let mut normalized = Vec::with_capacity(decoded.len());
+    for &byte in decoded.iter() {
         if byte == b'/' && normalized.ends_with(b"/.") {
             normalized.pop();
         } else if byte != b'/' || !normalized.ends_with(b"/") {
@@ -156,14 +182,7 @@ fn normalize(path: &str) -> Vec<u8> {
     if normalized.ends_with(b"/.") {
         normalized.pop();
     }
-    normalized
-}
-
-/// Decodes a leading `%XX`, and also returns the bytes after it.
-fn split_escape(text: &[u8]) -> Option<(u8, &[u8])> {
-    let [b'%', high, low, rest @ ..] = text else { return None };
-    let byte = char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?;
-    Some((u8::try_from(byte).ok()?, rest))
+    Cow::Owned(normalized)
 }
 
 /// The number of rules, paths and TLS hosts.

@@ -96,6 +96,27 @@ fn another_spelling_of_a_path_does_not_bypass_its_rule() {
 }
 
 #[test]
+fn a_rule_that_ends_with_a_dot_leaves_its_folder_to_other_rules() {
+    let mut rules = vec![rule("a.test", "Prefix", "/", "app"), rule("a.test", "Prefix", "/admin", "guard")];
+    for host in ["a.test", "b.test"] {
+        rules.extend(["/.", "/admin/."].map(|path| rule(host, "ImplementationSpecific", path, "dot")));
+    }
+    let spec = json!({"rules": rules, "defaultBackend": {"service": {"name": "default"}}});
+    let routes = Routes::new(vec![from_value(json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap()]);
+    for (host, path, wanted) in [
+        ("a.test", "/", "app"),
+        ("a.test", "/.", "dot"),
+        ("a.test", "/admin/", "guard"),
+        ("a.test", "/%61dmin/", ""),
+        ("a.test", "/./admin", ""),
+        ("b.test", "/", "default"),
+        ("b.test", "/x", "default"),
+    ] {
+        assert_eq!(routes.find(host, path).map_or("", |target| &target.service.name), wanted, "{host}{path}");
+    }
+}
+
+#[test]
 fn a_newer_ingress_does_not_replace_the_wildcard_certificate_of_a_host() {
     let ingress = |year: u16, host: &str, secret: &str| {
         let metadata = json!({"namespace": "n", "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
