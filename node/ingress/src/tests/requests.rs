@@ -1,0 +1,94 @@
+//! Requests on their way from a client to an endpoint.
+
+use super::*;
+
+#[tokio::test]
+async fn requests_reach_a_living_endpoint_without_forged_headers() {
+    let (informers, Options { http, .. }, _) = proxy(18080).await;
+    let request = async |start: &str, rest: &str| {
+        let mut stream = TcpStream::connect(http).await.unwrap();
+        let request = format!("{start} HTTP/1.1\r\nHost: shop.test:80\r\nConnection: close, x-hop\r\n{rest}\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
+    };
+    for _ in 0..20 {
+        let rest = "X-Hop: forged\r\nX_Forwarded_For: forged\r\nUpgrade: forged\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n";
+        let seen = request("POST /web/a?b", rest).await;
+        for wanted in ["POST /web/a?b hi ", r#""host": "shop.test:80""#, r#""x-forwarded-for": "127."#] {
+            assert!(seen.contains(wanted) && !seen.contains("forged"), "{seen}");
+        }
+    }
+    for (start, status) in
+        [("GET /", 404), ("GET /gone", 503), ("GET /web/.%2E%2fadmin", 400), ("CONNECT shop.test:22", 400)]
+    {
+        assert!(request(start, "").await.starts_with(&format!("HTTP/1.1 {status} ")), "{start}");
+    }
+
+    let mut socket = TcpStream::connect(http).await.unwrap();
+    let upgrade = b"GET /web HTTP/1.1\r\nHost: shop.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n?";
+    socket.write_all(upgrade).await.unwrap();
+    let mut seen = String::new();
+    socket.read_to_string(&mut seen).await.unwrap();
+    assert!(seen.starts_with("HTTP/1.1 101 ") && seen.ends_with("\r\n\r\n?"), "{seen}");
+
+    informers.ingresses.delete(&Key::new("n", "web"));
+    until(async || TcpStream::connect(http).await.err()).await;
+}
+
+// proves: NW-14
+#[tokio::test]
+async fn tls_uses_the_current_secret_and_offers_http2() {
+    let (informers, Options { https, .. }, supervisor) = proxy(18090).await;
+    for version in ["1", "2"] {
+        let tls = issue_certificate(&informers, version);
+        let connect =
+            async |name: &'static str| tls.connect(name.try_into().unwrap(), TcpStream::connect(https).await?).await;
+        let stream = TokioIo::new(until(async || connect("shop.test").await.ok()).await);
+        assert!(connect("other.test").await.is_err());
+
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        spawn(&supervisor, "client", async { drop(connection.await) });
+        let request = Request::put("https://shop.test/web").header("cookie", "a=1").header("cookie", "b=2");
+        let seen = text(sender.send_request(request.body("hi".to_owned()).unwrap()).await.unwrap().into_body()).await;
+        for wanted in ["PUT /web hi ", r#""cookie": "a=1; b=2""#, r#""x-forwarded-proto": "https""#] {
+            assert!(seen.contains(wanted), "{seen}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn both_ports_are_also_open_on_the_virtual_address() {
+    let (_informers, Options { http, https, virtual_address }, _) = proxy(18100).await;
+    let connect = async |port: u16| TcpStream::connect((virtual_address.unwrap(), port)).await.ok();
+    until(async || connect(https.port()).await).await;
+    let mut stream = until(async || connect(http.port()).await).await;
+    stream.write_all(b"GET /web HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n").await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+}
+
+#[test]
+fn a_connect_request_with_a_path_is_rejected() {
+    for (method, is_accepted) in [("GET", true), ("CONNECT", false)] {
+        let request = Request::builder().method(method).uri("/web").header("host", "shop.test").body(()).unwrap();
+        let peer = Peer { address: CLIENT, is_tls: false, port: 80 };
+        let host = crate::headers::prepare(&mut request.into_parts().0, peer, false);
+        assert_eq!(host.is_some(), is_accepted, "{method}");
+    }
+}
+
+#[test]
+fn a_long_list_of_announced_trailers_is_not_forwarded() {
+    for (names, lines, is_kept) in [(3, 2, true), (30_000, 1, false), (90, 90, false)] {
+        let mut headers = http::HeaderMap::new();
+        for _ in 0..lines {
+            headers.append("trailer", "a,".repeat(names).parse().unwrap());
+        }
+        crate::headers::remove_hop_by_hop(&mut headers);
+        assert_eq!(headers.contains_key("trailer"), is_kept, "{lines} lines of {names}");
+    }
+}
