@@ -4,13 +4,13 @@
 //! PersistentVolumes the name of the provisioner, and the process that runs the node creates the volume.
 
 mod class;
-pub(crate) mod plan;
+mod plan;
 
 use crate::container_setup::storage::make_folder;
 use crate::files::tree;
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::volumes::class_of_claim;
+use api_client::volumes::{FINALIZER, class_of_claim, node_of_volume};
 use api_client::worker::{self, Next};
 use api_client::{Informer, Key, Queue, Recorder};
 use daemon::Supervisor;
@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{DeleteParams, PostParams, Preconditions, WatchParams};
 use kube::{Api, Client};
-use plan::{FINALIZER, Removal, name_for, node_of_claim, node_of_volume, removal};
+use plan::{Removal, name_for, node_of_claim, removal};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;

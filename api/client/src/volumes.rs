@@ -2,6 +2,7 @@
 //! (Kubernetes: `component-helpers/storage/volume`). Pure.
 
 use crate::selector::{matches_labels, matches_term};
+use api_machinery::machines;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -25,6 +26,10 @@ pub const PROVISIONER: [&str; 2] =
     ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
 /// Provisioner of classes whose volumes an administrator creates.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+/// Keeps a volume object until its provisioner has removed the data (external-provisioner uses the same name).
+pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+/// Label of a node by which the volumes of the built-in provisioner are bound to it.
+pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Annotation with the class, which takes precedence over the field.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const STORAGE: &str = "storage";
@@ -123,6 +128,15 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
 /// The claim that a volume is bound to or reserved for.
 pub fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
+}
+
+/// The node of a volume that the built-in provisioner created.
+pub fn node_of_volume(volume: &PersistentVolume) -> Option<&str> {
+    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
+    let terms = affinity.node_selector_terms.first()?.match_expressions.as_ref()?;
+    let hostname = terms.iter().find(|term| term.key == HOSTNAME)?;
+    annotation(volume, PROVISIONED_BY).filter(|name| *name == machines::PROVISIONER)?;
+    hostname.values.as_ref()?.first().map(String::as_str)
 }
 
 /// True if a volume is bound to the claim, or reserved for it by name.

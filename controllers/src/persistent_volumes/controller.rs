@@ -6,7 +6,7 @@ use crate::Context;
 use crate::objects::{created, ignore_gone_or_changed, name};
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::volumes::{self, PROVISIONER, SELECTED_NODE, annotation, claim_of};
+use api_client::volumes::{self, FINALIZER, PROVISIONER, SELECTED_NODE, annotation, claim_of, node_of_volume};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -69,8 +69,9 @@ impl Controller {
         context.informers.storage_classes.on_change(move |_| own.retry_claims(""));
         let own = Arc::clone(&controller);
         context.informers.nodes.on_change(move |delta| {
-            if matches!(delta, Delta::Deleted(_)) {
+            if let Delta::Deleted(node) = delta {
                 own.retry_claims("");
+                own.retry_volumes(name(&node.metadata));
             }
         });
         controller
@@ -96,6 +97,19 @@ impl Controller {
         }
     }
 
+    /// Queues the local volumes of a node.
+    fn retry_volumes(&self, node: &str) {
+        for volume in self.context.informers.volumes.index().list() {
+            if node_of_volume(&volume) == Some(node) {
+                self.queue.add(Key::of(volume.as_ref()));
+            }
+        }
+    }
+
+    fn is_node_gone(&self, node: &str) -> bool {
+        self.context.informers.nodes.index().get(&Key::new("", node)).is_none()
+    }
+
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         if key.namespace.is_empty() {
             if let Some(volume) = self.context.informers.volumes.index().get(&key) {
@@ -115,14 +129,13 @@ impl Controller {
             "" => (informers.volumes.index().list(), self.default_class()),
             _ => (Vec::new(), None),
         };
-        let is_gone = |node: &str| informers.nodes.index().get(&Key::new("", node)).is_none();
         let (step, note) = plan::claim_step(&ClaimState {
             claim,
             volumes: &all,
             named: named.as_ref(),
             class: class.as_deref(),
             default_class: default.as_deref(),
-            is_node_gone: annotation(claim.as_ref(), SELECTED_NODE).is_some_and(is_gone),
+            is_node_gone: annotation(claim.as_ref(), SELECTED_NODE).is_some_and(|node| self.is_node_gone(node)),
         });
         if let Some((level, reason, message)) = note {
             self.recorder.event(claim.as_ref(), level, reason, message);
@@ -186,6 +199,19 @@ impl Controller {
     }
 
     async fn reconcile_volume(&self, volume: &PersistentVolume) -> Result<Next, kube::Error> {
+        if let Some(node) = node_of_volume(volume)
+            && plan::awaits_removal(volume)
+            && self.is_node_gone(node)
+        {
+            if volume.metadata.deletion_timestamp.is_some() {
+                return self.abandon(volume).await;
+            }
+            let message = format!(
+                "The folder of the volume cannot be removed, because the node {node:?} does not exist. \
+                 If the node will not return, delete the PersistentVolume."
+            );
+            self.recorder.event(volume, Level::Warning, "VolumeFailedDelete", message);
+        }
         let claim = match claim_of(volume).filter(|reference| reference.uid.is_some()) {
             Some(reference) => {
                 let key = Key::new(
@@ -230,6 +256,14 @@ impl Controller {
             VolumeStep::AwaitBinding => return Ok(Next::After(BINDING_CHECK)),
             VolumeStep::Nothing => {}
         }
+        Ok(Next::Wait)
+    }
+
+    /// Completes the deletion of a local volume without its node. The folder stays, so an outdated view of nodes loses no data.
+    async fn abandon(&self, volume: &PersistentVolume) -> Result<Next, kube::Error> {
+        let mut changed = volume.clone();
+        changed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
+        ignore_gone_or_changed(self.volumes().replace(name(&volume.metadata), &PostParams::default(), &changed).await)?;
         Ok(Next::Wait)
     }
 

@@ -2,7 +2,7 @@
 
 use api_client::events::Level;
 use api_client::volumes::{
-    self, BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, annotation, belongs_to, claim_of, has_same_mode,
+    self, BIND_COMPLETED, FINALIZER, PROVISIONED_BY, SELECTED_NODE, annotation, belongs_to, claim_of, has_same_mode,
     waits_for_consumer,
 };
 use api_machinery::machines;
@@ -155,6 +155,18 @@ pub(super) fn volume_step(volume: &PersistentVolume, claim: Option<&PersistentVo
         return release(volume);
     }
     VolumeStep::Unbind
+}
+
+/// True if a local volume is due for removal and still has the finalizer of its provisioner.
+pub(super) fn awaits_removal(volume: &PersistentVolume) -> bool {
+    let is_held = volume.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER);
+    let is_deleted = volume.metadata.deletion_timestamp.is_some();
+    is_held
+        && match volume.status.as_ref().and_then(|status| status.phase.as_deref()) {
+            Some("Released" | "Failed") => is_deleted || reclaim_policy(volume) == "Delete",
+            Some("Available") => is_deleted,
+            _ => false,
+        }
 }
 
 /// The messages for a volume and for the claim that it is reserved for, if their modes differ so that they cannot be bound.

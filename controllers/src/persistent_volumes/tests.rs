@@ -210,6 +210,43 @@ async fn a_claim_does_not_wait_for_a_deleted_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_local_volume_of_a_removed_node_stays_until_a_user_deletes_it() {
+    let ours = "raftsman.io/local-path";
+    for (provisioner, node, phase, is_deleted, is_kept, is_reported) in [
+        (ours, "removed", "Released", false, true, true),
+        (ours, "removed", "Released", true, false, false),
+        (ours, "removed", "Bound", true, true, false),
+        (ours, "present", "Released", true, true, false),
+        ("x.io/p", "removed", "Released", true, true, false),
+    ] {
+        let requirement = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+        let mut spec = reference("data", "u");
+        spec["persistentVolumeReclaimPolicy"] = json!("Delete");
+        spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [requirement]}]}});
+        let mut local = volume(json!({"pv.kubernetes.io/provisioned-by": provisioner}), spec);
+        local["metadata"]["finalizers"] = json!([api_client::volumes::FINALIZER]);
+        local["metadata"]["deletionTimestamp"] = json!(is_deleted.then_some("2026-01-01T00:00:00Z"));
+        local["status"]["phase"] = json!(phase);
+        let server = Server::with([(VOLUME, local)]);
+        if phase == "Bound" {
+            server.put(CLAIM, claim(json!({}), json!({"volumeName": "disk"})));
+        }
+        let (context, events) = testing::context_with_events(&server.client());
+        for name in ["present", "removed"] {
+            context.informers.nodes.apply(testing::typed(json!({"metadata": {"name": name}})));
+        }
+        context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
+        controller::start(&context);
+        assert_eq!(testing::posted_events(&events).await, [""; 0]);
+        context.informers.nodes.delete(&Key::new("", "removed"));
+        let has_event = testing::posted_events(&events).await.concat().contains("VolumeFailedDelete");
+        let case = format!("{provisioner} {node} {phase} {is_deleted}");
+        assert_eq!((server.get(VOLUME).is_some(), has_event), (is_kept, is_reported), "{case}");
+        context.supervisor.shut_down();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_is_released_if_its_claim_is_deleted_before_it_names_the_volume() {
     let mut bound = volume(json!({}), reference("data", "u"));
     bound["status"]["phase"] = json!("Bound");

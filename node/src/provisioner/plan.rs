@@ -1,8 +1,8 @@
 //! Decides which volumes to create and to delete. Pure.
 
 use api_client::volumes::{
-    BOUND_BY_CONTROLLER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, class_of_claim, reference_to,
-    volume_name,
+    BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, class_of_claim,
+    reference_to, volume_name,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -11,10 +11,6 @@ use std::path::Path;
 
 /// Name of the provisioner in StorageClasses.
 pub const NAME: &str = "raftsman.io/local-path";
-/// Keeps a volume object until its folder is removed (external-provisioner uses the same name).
-pub(super) const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-/// Label of a node by which volumes are bound to it.
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// The node on which a claim needs a volume of this provisioner.
 pub(super) fn node_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
@@ -71,15 +67,6 @@ pub(super) fn volume(
     }))
 }
 
-/// The node of a volume that this provisioner created.
-pub(crate) fn node_of_volume(volume: &PersistentVolume) -> Option<&str> {
-    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?.required.as_ref()?;
-    let terms = affinity.node_selector_terms.first()?.match_expressions.as_ref()?;
-    let hostname = terms.iter().find(|term| term.key == HOSTNAME)?;
-    annotation(volume, PROVISIONED_BY).filter(|name| *name == NAME)?;
-    hostname.values.as_ref()?.first().map(String::as_str)
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Removal {
     Keep,
@@ -110,6 +97,7 @@ pub(super) fn removal(volume: &PersistentVolume) -> Removal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_client::volumes::node_of_volume;
 
     fn claim(spec: Value) -> PersistentVolumeClaim {
         let annotations = json!({PROVISIONER[0]: NAME, SELECTED_NODE: "n1"});

@@ -3,10 +3,9 @@
 use super::ownership::Ownership;
 use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
-use crate::provisioner::plan::node_of_volume;
 use api_client::key::escape;
 use api_client::selector::matches_term;
-use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, volume_name};
+use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name};
 use k8s_openapi::api::core::v1::{
     NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod,
 };
