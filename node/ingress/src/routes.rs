@@ -1,7 +1,7 @@
 //! Finds the Service for a host and path, and the Secret for a host. Pure. In a conflict the oldest Ingress wins.
 
 use api_client::{Index, Key};
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass, ServiceBackendPort};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, ServiceBackendPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
@@ -15,6 +15,9 @@ const CONTROLLER: &str = "raftsman.io/ingress";
 /// Maximum number of rules, paths and TLS hosts of a namespace. The Ingress that exceeds it and all newer ones are left out.
 /// A host of 8 bytes can take 500 bytes here, and each change rebuilds all routes.
 const NAMESPACE_ENTRIES_MAX: usize = 100_000;
+/// A longer path counts as several entries, because it is stored twice and compared with each request for its host. The API server
+/// limits the length of hosts, but not that of paths.
+const ENTRY_PATH_BYTES_MAX: usize = 128;
 
 /// True if the Ingress has one of this proxy's classes, or none while no other controller is the default.
 pub fn is_served(ingress: &Ingress, classes: &Index<IngressClass>) -> bool {
@@ -185,12 +188,19 @@ fn normalize(path: &str) -> Cow<'_, [u8]> {
     Cow::Owned(normalized)
 }
 
-/// The number of rules, paths and TLS hosts.
+/// The number of rules, paths and TLS hosts. A long path counts several times.
 fn count_entries(ingress: &Ingress) -> usize {
     let Some(spec) = &ingress.spec else { return 0 };
-    let rules = spec.rules.iter().flatten().map(|rule| 1 + rule.http.as_ref().map_or(0, |http| http.paths.len()));
+    let rules = spec.rules.iter().flatten().map(|rule| {
+        let paths = rule.http.iter().flat_map(|http| &http.paths);
+        1 + paths.map(count_path_entries).sum::<usize>()
+    });
     let hosts = spec.tls.iter().flatten().map(|tls| tls.hosts.as_ref().map_or(1, |hosts| hosts.len().max(1)));
     rules.chain(hosts).sum()
+}
+
+fn count_path_entries(path: &HTTPIngressPath) -> usize {
+    path.path.as_deref().unwrap_or_default().len().div_ceil(ENTRY_PATH_BYTES_MAX).max(1)
 }
 
 fn annotation<'a>(object: &'a ObjectMeta, key: &str) -> Option<&'a str> {

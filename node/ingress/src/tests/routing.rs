@@ -122,6 +122,18 @@ fn the_hosts_and_paths_of_a_namespace_are_limited() {
 }
 
 #[test]
+fn a_long_path_counts_as_several_entries() {
+    // The TLS hosts and the rule leave 64 entries for the path.
+    let tls = json!({"hosts": vec!["a.test"; 100_000 - 1 - 64]});
+    for (bytes, is_kept) in [(64 * 128, true), (64 * 128 + 1, false)] {
+        let path = format!("/{}", "a".repeat(bytes - 1));
+        let spec = json!({"rules": [rule("a.test", "Prefix", &path, "web")], "tls": [tls]});
+        let routes = Routes::new(vec![from_value(json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap()]);
+        assert_eq!(routes.find("a.test", &path).is_some(), is_kept, "{bytes}");
+    }
+}
+
+#[test]
 fn ingresses_of_other_controllers_are_left_alone() {
     let classes = Informer::detached();
     let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), classes.index());
