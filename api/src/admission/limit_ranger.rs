@@ -20,6 +20,9 @@ const RANGES: GroupResource<'static> = GroupResource { group: "", resource: "lim
 const DEFAULTS_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Minimum length of an amount in JSON, without its name.
 const AMOUNT_BYTES_MIN: usize = r#""":"0","#.len();
+/// LimitRanges that are applied in one turn of the slow lane; further ones wait for another turn. Each reads the whole pod, and their
+/// number has no limit.
+const TURN_RANGES_MAX: usize = 16;
 
 /// Sets defaults in a new or resized pod. Returns a memory reservation for them, because they can be far larger than the request.
 pub(super) async fn set_defaults(
@@ -27,14 +30,19 @@ pub(super) async fn set_defaults(
     cx: &Cx<'_>,
     pod: &mut Value,
 ) -> Result<Option<Reserved>, Status> {
-    let (mut added_bytes, mut bytes_before) = (0, None::<usize>);
-    let apply = |range: &Value| {
-        bytes_before.get_or_insert_with(|| memory_bytes(pod));
-        set_defaults_of(pod, range, &mut added_bytes)
+    let (mut added_bytes, mut bytes_before, mut memory) = (0_usize, None::<usize>, None::<Reserved>);
+    let apply = |range: &Value| -> Result<(), Status> {
+        let (pod_bytes, added_before) = (*bytes_before.get_or_insert_with(|| memory_bytes(pod)), added_bytes);
+        set_defaults_of(pod, range, &mut added_bytes)?;
+        // Reserves at once, because the pod keeps its defaults while it waits for the next turn.
+        if added_bytes > added_before {
+            drop(memory.take());
+            memory = Some(registry.memory().reserve(cx.user.owner(), memory_bytes(pod).saturating_sub(pod_bytes))?);
+        }
+        Ok(())
     };
     for_each_range(registry, cx, apply).await?;
-    let Some(bytes_before) = bytes_before else { return Ok(None) };
-    registry.memory().reserve(cx.user.owner(), memory_bytes(pod).saturating_sub(bytes_before)).map(Some)
+    Ok(memory)
 }
 
 /// Checks a new or resized pod, or a new or changed claim.
@@ -55,8 +63,12 @@ async fn for_each_range(
     mut apply: impl FnMut(&Value) -> Result<(), Status>,
 ) -> Result<(), Status> {
     let ranges = super::stored_in(registry, RANGES.resource, cx.namespace).await?;
-    let work = || ranges.iter().try_for_each(|range| apply(&range.decode().map_err(|error| error.status(RANGES, ""))?));
-    super::with_rules(registry, cx, &ranges, work).await
+    for batch in ranges.chunks(TURN_RANGES_MAX) {
+        let work =
+            || batch.iter().try_for_each(|range| apply(&range.decode().map_err(|error| error.status(RANGES, ""))?));
+        super::with_rules(registry, cx, &ranges, work).await?;
+    }
+    Ok(())
 }
 
 /// `added_bytes` counts the length of the defaults of all LimitRanges in the pod.

@@ -81,6 +81,36 @@ async fn only_large_or_many_limit_ranges_and_quotas_wait_for_the_slow_lane() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn other_computations_run_between_the_limit_ranges_of_a_pod() {
+    let server = server_with(json!([])).await;
+    for number in 0..47 {
+        let range = json!({"metadata": {"name": format!("r{number}")}});
+        server.post("/api/v1/namespaces/default/limitranges", &range).await.expect(201);
+    }
+    let (lane, new) = (server.handlers.registry().lane(), pod("a"));
+    let mut slots = lane.fill();
+    let mut slow = Box::pin(server.post(PODS, &new));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut slow).await.is_err());
+
+    // The only free slot alternates between the request and other computations.
+    let computation = move || Box::pin(lane.run(|| ()));
+    let (mut other, mut turns) = (computation(), 1);
+    assert!(futures::poll!(&mut other).is_pending());
+    drop(slots.split(1));
+    let reply = loop {
+        if let Ok(reply) = tokio::time::timeout(Duration::from_secs(1), &mut slow).await {
+            break reply;
+        }
+        let mut next = computation();
+        assert!(futures::poll!(&mut next).is_pending());
+        std::mem::replace(&mut other, next).await;
+        turns += 1;
+    };
+    reply.expect(201);
+    assert_eq!(turns, 6, "three turns for the defaults, and three for the checks");
+}
+
 #[tokio::test]
 async fn the_defaults_of_a_limit_range_count_toward_the_memory_of_requests() {
     let server = Server::start().await;
@@ -96,4 +126,28 @@ async fn the_defaults_of_a_limit_range_count_toward_the_memory_of_requests() {
     server.post(PODS, &pod("small")).await.expect(201);
     drop(all);
     server.post(PODS, &large).await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn defaults_count_toward_the_memory_before_the_pod_waits_for_another_turn() {
+    let server = server_with(json!([])).await;
+    let defaults: Value = (0..100).map(|index| (format!("example.com/r{index}"), json!("1"))).collect();
+    for number in 0..17 {
+        let spec = json!({"limits": [{"type": "Container", "default": defaults}]});
+        let range = json!({"metadata": {"name": format!("r{number}")}, "spec": spec});
+        server.post("/api/v1/namespaces/default/limitranges", &range).await.expect(201);
+    }
+    let mut large = pod("large");
+    large["spec"]["containers"] = (0..20).map(|index| json!({"name": format!("c{index}"), "image": "i"})).collect();
+    let (registry, bytes) = (server.handlers.registry(), 4 * api_machinery::codec::DECODED_BYTES_MAX);
+    let _all = registry.memory().reserve(server.user.owner(), bytes).expect("no request is in flight");
+    let mut slots = registry.lane().fill();
+    let mut slow = Box::pin(server.post(PODS, &large));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut slow).await.is_err());
+
+    // This computation gets the only free slot after the first turn of the request, and keeps it.
+    let mut other = Box::pin(registry.lane().run(|| ()));
+    assert!(futures::poll!(&mut other).is_pending());
+    drop(slots.split(1));
+    tokio::time::timeout(Duration::from_secs(1), slow).await.expect("one turn is enough").expect(429);
 }
