@@ -41,6 +41,9 @@ struct Inner {
     keys: HashMap<Bytes, Subscriptions>,
     /// Watchers of other ranges.
     ranges: Subscriptions,
+    /// Watchers that got a change while an earlier one was pending. Until their next step they are not in `keys` or `ranges`, so that
+    /// those whose client does not read add no work to writes.
+    behind: Subscriptions,
     /// Groups that are woken when a revision is announced; at most one element per group.
     waiting: Vec<(i64, Arc<WatcherGroup>)>,
 }
@@ -117,7 +120,7 @@ impl Hub {
         let mut woken: Vec<Arc<WatcherGroup>> = Vec::new();
         {
             let mut inner = self.inner.lock();
-            if inner.keys.is_empty() && inner.ranges.is_empty() {
+            if inner.keys.is_empty() && inner.ranges.is_empty() && inner.behind.is_empty() {
                 inner.clear_history();
                 inner.waiting.clear();
                 inner.announced = last;
@@ -169,29 +172,14 @@ impl Hub {
         let number = inner.next_subscription;
         let subscription =
             Arc::new(Subscription { number, range, tag, group: Arc::clone(group), pending: AtomicI64::new(0) });
-        if let Some(key) = lookup_key(&subscription.range) {
-            inner.keys.entry(key.clone()).or_default().insert(number, Arc::clone(&subscription));
-        } else {
-            inner.ranges.insert(number, Arc::clone(&subscription));
-        }
+        inner.insert(Arc::clone(&subscription));
         (subscription, inner.announced)
     }
 
     pub(super) fn unregister(&self, subscription: &Subscription) {
         let mut inner = self.inner.lock();
-        match lookup_key(&subscription.range) {
-            Some(key) => {
-                if let Some(subscriptions) = inner.keys.get_mut(key) {
-                    subscriptions.remove(&subscription.number);
-                    if subscriptions.is_empty() {
-                        inner.keys.remove(key);
-                    }
-                }
-            }
-            None => {
-                inner.ranges.remove(&subscription.number);
-            }
-        }
+        inner.remove(subscription);
+        inner.behind.remove(&subscription.number);
     }
 
     /// Finds the changes that a watcher at `next` can read now: at most `revisions_max` revisions and `bytes_max` bytes, but at
@@ -203,7 +191,10 @@ impl Hub {
         revisions_max: usize,
         bytes_max: usize,
     ) -> NextChanges {
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
+        if let Some(subscription) = inner.behind.remove(&subscription.number) {
+            inner.insert(subscription);
+        }
         if next > inner.announced {
             // Pending revisions are below `next`, so the watcher has read them.
             subscription.pending.store(0, Ordering::Relaxed);
@@ -225,7 +216,8 @@ impl Hub {
         NextChanges::Recent { changes, next }
     }
 
-    /// Returns and clears the first revision that matched since the last call; 0 for none.
+    /// Returns and clears the first revision that matched since the last call; 0 for none. After any other result, the caller must call
+    /// [`Self::next_changes`], or further changes may not be marked.
     pub(super) fn take_pending(&self, subscription: &Subscription) -> i64 {
         subscription.pending.swap(0, Ordering::AcqRel)
     }
@@ -252,18 +244,50 @@ impl Hub {
 
 impl Inner {
     fn subscriptions(&self) -> impl Iterator<Item = &Arc<Subscription>> {
-        self.keys.values().chain([&self.ranges]).flat_map(BTreeMap::values)
+        self.keys.values().chain([&self.ranges, &self.behind]).flat_map(BTreeMap::values)
     }
 
-    fn mark(&self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
+    /// Adds a watcher to those that [`Self::mark`] finds.
+    fn insert(&mut self, subscription: Arc<Subscription>) {
+        let subscriptions = match lookup_key(&subscription.range) {
+            Some(key) => self.keys.entry(key.clone()).or_default(),
+            None => &mut self.ranges,
+        };
+        subscriptions.insert(subscription.number, subscription);
+    }
+
+    fn remove(&mut self, subscription: &Subscription) {
+        match lookup_key(&subscription.range) {
+            Some(key) => {
+                if let Some(subscriptions) = self.keys.get_mut(key) {
+                    subscriptions.remove(&subscription.number);
+                    if subscriptions.is_empty() {
+                        self.keys.remove(key);
+                    }
+                }
+            }
+            None => {
+                self.ranges.remove(&subscription.number);
+            }
+        }
+    }
+
+    fn mark(&mut self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
         let key = &change.kv().key;
         let directories = (1..key.len().min(DIRECTORY_BYTES_MAX + 1)).filter(|end| key[end - 1] == b'/');
         let found = directories.chain([key.len()]).filter_map(|end| self.keys.get(&key[..end]));
         let candidates = found.chain([&self.ranges]).flat_map(BTreeMap::values);
+        let mut behind = Vec::new();
         for subscription in candidates.filter(|subscription| subscription.range.contains(key)) {
             if subscription.mark(change.revision.main) {
                 woken.push(Arc::clone(&subscription.group));
+            } else {
+                behind.push(Arc::clone(subscription));
             }
+        }
+        for subscription in behind {
+            self.remove(&subscription);
+            self.behind.insert(subscription.number, subscription);
         }
     }
 
@@ -363,6 +387,30 @@ mod tests {
             hub.unregister(one);
         }
         assert_eq!(hub.watchers(), (0, 0));
+    }
+
+    #[test]
+    fn changes_skip_a_watcher_that_does_not_read_until_its_next_step() {
+        for range in [KeyRange::prefix("/a/".into()), KeyRange::From("/a/".into())] {
+            let hub = Hub::new(1);
+            let (subscription, _) = hub.register(range, 0, &Arc::new(WatcherGroup::default()));
+            let announce = |revision: i64| {
+                let kv = KeyValue { key: "/a/b".into(), ..Default::default() };
+                let event = Event { kv: Some(kv), ..Default::default() };
+                hub.announce(vec![Change { revision: Revision::new(revision, 0), event, previous: None }]);
+            };
+            (2..5).for_each(announce);
+            assert!(hub.inner.lock().keys.is_empty());
+            assert!(hub.inner.lock().ranges.is_empty());
+            assert_eq!(hub.watchers(), (1, 1));
+
+            assert_eq!(hub.take_pending(&subscription), 2);
+            assert!(matches!(hub.next_changes(&subscription, 2, 10, usize::MAX), NextChanges::Recent { next: 5, .. }));
+            (5..7).for_each(announce);
+            assert_eq!(hub.take_pending(&subscription), 5);
+            hub.unregister(&subscription);
+            assert_eq!(hub.watchers(), (0, 0));
+        }
     }
 
     #[test]
