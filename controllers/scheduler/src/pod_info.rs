@@ -133,7 +133,8 @@ impl PodInfo {
         let mut terms = Term::all_of(&pod);
         // A pod that names its node is not checked by the plugin `Unsupported`, but its terms are matched against new pods.
         let is_bound = spec.node_name.as_ref().is_some_and(|name| !name.is_empty());
-        if is_bound && terms.iter().map(Term::selector_size).sum::<usize>() > SELECTOR_SIZE_MAX {
+        // A term without requirements has the size 0, but is matched too.
+        if is_bound && terms.iter().map(Term::selector_size).sum::<usize>().max(terms.len()) > SELECTOR_SIZE_MAX {
             terms = Vec::new();
         }
         Self {

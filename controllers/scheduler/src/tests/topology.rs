@@ -285,3 +285,14 @@ fn large_selectors_are_not_matched_against_all_pods() {
     assert!(found.contains("more than 1000 requirements and values"), "{found}");
     assert!(pod(&format!("{wanted} node=a")).terms.is_empty());
 }
+
+#[test]
+fn a_running_pod_with_too_many_empty_terms_does_not_affect_new_pods() {
+    let running = |count: usize| {
+        let terms = vec![json!({"topologyKey": "zone", "labelSelector": {}}); count];
+        let spec = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+        format!("r node=c spec={spec}")
+    };
+    check(&[&running(1000)], "p", "a b d");
+    check(&[&running(1001)], "p", "a b c d");
+}
