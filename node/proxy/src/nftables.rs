@@ -4,14 +4,16 @@
 //! ranges have a chain of their own.
 
 mod base;
+pub(crate) mod clients;
 mod items;
 mod sources;
 
 use crate::command::{Error, run};
 use crate::route::{Family, Route};
 use crate::table::RouteChange;
+use clients::Numbering;
 use ipnet::IpNet;
-use items::Items;
+use items::{Assigned, Items};
 use sources::SourceSets;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -29,6 +31,7 @@ pub(crate) struct Nftables {
     /// The number of backends with each address in the set `hairpins`.
     hairpins: HashMap<IpAddr, usize>,
     sources: SourceSets,
+    numbering: Numbering,
     /// The [`version_chain`] of the last update.
     version: Option<String>,
 }
@@ -51,6 +54,7 @@ impl Nftables {
             base: Some(base),
             hairpins: HashMap::new(),
             sources: SourceSets::default(),
+            numbering: Numbering::default(),
             version: None,
         }
     }
@@ -82,11 +86,13 @@ impl Nftables {
         let (mut old, mut new) = (Items::new(self.has_ipvs), Items::new(self.has_ipvs));
         let mut had_hairpin = BTreeMap::new();
         for change in changes {
+            let (old_numbers, new_numbers) = self.numbering.apply(change);
             // The new route comes first, so that a set that both use stays.
-            for (items, route, step) in [(&mut new, &change.new, 1), (&mut old, &change.old, -1)] {
+            let sides = [(&mut new, &change.new, new_numbers, 1), (&mut old, &change.old, old_numbers, -1)];
+            for (items, route, numbers, step) in sides {
                 let Some(route) = route else { continue };
                 let filter = route.sources.as_deref().map(|ranges| self.sources.rule(self.family, ranges, step, items));
-                items.add_route(change.frontend, route, filter.as_deref());
+                items.add_route(change.frontend, route, &Assigned { filter, numbers });
                 for ip in local_ips(route) {
                     let count = self.hairpins.entry(ip).or_default();
                     had_hairpin.entry(ip).or_insert(*count > 0);
@@ -182,6 +188,20 @@ mod tests {
             script(2..67),
             "delete frontends { F }\nadd backends { F . 64 : 10.0.0.66 . 8080 }\nadd frontends { F : goto backends-128 }\n"
         );
+    }
+
+    #[test]
+    fn session_affinity_adds_no_sets_to_those_of_a_fixed_size() {
+        let (mut table, mut rules) = (Table::default(), Nftables::new(Family::V4, None));
+        let base = rules.script(&[]);
+        assert_eq!(["dynamic", "size 65536; flags dynamic"].map(|text| base.matches(text).count()), [16, 16]);
+        let frontend = Frontend { address: "10.96.0.5:80".parse().unwrap(), protocol: Protocol::Tcp };
+        let backend = |host: u8| Backend { address: ([10, 0, 0, host], 8080).into(), may_be_local: false };
+        let backends = (0..100).map(backend).collect();
+        let route = Route { backends, affinity_seconds: Some(60), affinity_set: 7, ..Route::default() };
+        table.set(&Key::default(), [(frontend, route)].into());
+        let script = rules.script(&table.take_changes());
+        assert_eq!(["add set", "update @clients-7 "].map(|text| script.matches(text).count()), [0, 200]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ mod endpoints;
 mod tests;
 
 use crate::route::{Backend, Family, Frontend, Origin, Protocol, Route};
-use crate::{Options, host};
+use crate::{Options, affinity, host};
 use api_client::Key;
 use endpoints::Endpoints;
 use ipnet::IpNet;
@@ -24,7 +24,7 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 3 * 60 * 60;
 /// Limit for the cost of one Service in the kernel, counted in elements of maps. A Service multiplies addresses, ports and
 /// endpoints, so a small object could otherwise stall the proxy.
 const COST_MAX: usize = 200_000;
-/// Cost of a set and its rules, compared with an element.
+/// Cost of the rules and the set of clients for a backend with session affinity, compared with an element.
 const SET_COST: usize = 50;
 /// Number of ports and endpoints of slices that are searched in the time that an element costs.
 const SEARCHES_PER_COST: usize = 100;
@@ -95,6 +95,7 @@ impl Planner<'_> {
             1 + slice.ports.as_ref().map_or(0, Vec::len) + slice.endpoints.as_ref().map_or(0, Vec::len)
         };
         let search_cost = self.slices.iter().map(size).sum::<usize>() / SEARCHES_PER_COST;
+        let affinity_set = affinity::shared_set(self.service.metadata.namespace.as_deref().unwrap_or_default());
         let mut ready_here = BTreeSet::new();
         for (index, port) in spec.ports.iter().flatten().enumerate() {
             let protocol = Protocol::parse(port.protocol.as_deref());
@@ -107,7 +108,8 @@ impl Planner<'_> {
                 anywhere.extend(self.local_api(cluster_ip, plan));
             }
             let affinity_seconds = self.affinity_seconds();
-            let common = Route { has_endpoints: !anywhere.is_empty(), affinity_seconds, ..Route::default() };
+            let common =
+                Route { has_endpoints: !anywhere.is_empty(), affinity_seconds, affinity_set, ..Route::default() };
             let backends = if is_local(&spec.internal_traffic_policy) { &here } else { &anywhere }.clone();
             let origin = if index == 0 && self.is_api() { Origin::ApiClusterIp } else { Origin::ClusterIp };
             plan.add(cluster_ip, number, protocol, Route { origin, backends, ..common.clone() })?;

@@ -42,6 +42,8 @@ pub(crate) struct Route {
     pub(crate) sources: Option<Vec<IpNet>>,
     /// Time for which a client keeps its backend.
     pub(crate) affinity_seconds: Option<u32>,
+    /// The [`crate::affinity::shared_set`] of the Service's namespace.
+    pub(crate) affinity_set: u8,
 }
 
 /// The field that defines a frontend. If Services claim the same frontend, the earlier variant wins.

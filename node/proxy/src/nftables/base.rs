@@ -8,7 +8,7 @@
 //! The backends of a frontend have the positions 0 to n - 1, but a rule can only draw a number below a constant. The chain
 //! `backends-N` therefore draws below the next power of two, N, and repeats that if the position is empty.
 
-use super::TABLE;
+use super::{TABLE, clients};
 use crate::host::LINK;
 use crate::route::{BACKENDS_MAX, Family, IPVS_MARK, IPVS_MASK, MASQUERADE_MARK};
 use ipnet::IpNet;
@@ -34,12 +34,14 @@ pub(super) fn table(ip: Family, pod_cidr: Option<IpNet>, has_ipvs: bool) -> Stri
     let external = format!("{} fib saddr type != local", not_pod.as_deref().unwrap_or_default());
     let not_pod = not_pod.as_deref().unwrap_or("fib saddr type local");
     let mark = MASQUERADE_MARK;
+    let clients = clients::sets(ip);
     // Connection tracking does not count the translations of IPVS as DNAT.
     let (ipvs, translated) = if has_ipvs { (ipvs(ip, &frontend), "") } else { (String::new(), "ct status dnat") };
     format!(
         "table {ip} {TABLE} {{
     {maps}
     {ipvs}
+    {clients}
     set masquerade-all {{ typeof {frontend}; }}
     set masquerade-except-pods {{ typeof {frontend}; }}
     set hairpins {{ typeof {ip} saddr . {ip} daddr; }}

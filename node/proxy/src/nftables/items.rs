@@ -1,8 +1,9 @@
 //! Translates routes into nftables objects, and computes the commands that change old objects into new ones. Pure.
 
 use super::base::{ALL_CLIENTS, EXTERNAL_CLIENTS, Maps};
+use super::clients::{self, Numbers};
 use super::set;
-use crate::route::{Backend, Family, Frontend, Route};
+use crate::route::{Backend, Frontend, Route};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,8 +14,15 @@ pub(super) struct Items {
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// Rules by the name of their chain.
     chains: BTreeMap<String, Vec<String>>,
-    /// The declaration of each set of source ranges, and of each affinity set, in which the kernel records the clients of a backend.
+    /// The declaration of each set of source ranges.
     sets: BTreeMap<String, String>,
+}
+
+/// The parts of a route's rules that depend on earlier changes.
+pub(super) struct Assigned {
+    /// The rule for the source ranges.
+    pub(super) filter: Option<String>,
+    pub(super) numbers: Numbers,
 }
 
 impl Items {
@@ -22,8 +30,7 @@ impl Items {
         Self { has_ipvs, ..Self::default() }
     }
 
-    /// `filter` is the rule for the source ranges of the route.
-    pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route, filter: Option<&str>) {
+    pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route, assigned: &Assigned) {
         let masquerading = if route.masquerades_pods() { "masquerade-all" } else { "masquerade-except-pods" };
         self.add_element(masquerading, key(frontend), String::new());
         // Without a virtual server, clients in the cluster must still reach a backend with the address of the frontend.
@@ -32,9 +39,9 @@ impl Items {
             self.add_element("virtual-servers", key(frontend), String::new());
         }
         let in_ipvs = self.has_ipvs && route.external.is_none();
-        self.add_backends(&ALL_CLIENTS, frontend, route, filter, &route.backends, in_ipvs);
+        self.add_backends(&ALL_CLIENTS, frontend, route, assigned, &route.backends, in_ipvs);
         if let Some(backends) = &route.external {
-            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, filter, backends, self.has_ipvs);
+            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, assigned, backends, self.has_ipvs);
         }
     }
 
@@ -81,7 +88,7 @@ impl Items {
         maps: &Maps,
         frontend: Frontend,
         route: &Route,
-        filter: Option<&str>,
+        assigned: &Assigned,
         backends: &[Backend],
         in_ipvs: bool,
     ) {
@@ -97,32 +104,14 @@ impl Items {
             _ if in_ipvs => "accept".to_owned(),
             count => format!("goto {}-{}", maps.backends, count.next_power_of_two()),
         };
-        let mut rules = Vec::from_iter(filter.map(str::to_owned));
-        if let Some(seconds) = route.affinity_seconds {
-            rules.extend(self.affinity(frontend, translated, seconds));
-        }
+        let mut rules = Vec::from_iter(assigned.filter.clone());
+        rules.extend(clients::rules(frontend, route, translated, &assigned.numbers));
         if !rules.is_empty() {
             let chain = format!("{}/{}/{}", maps.frontends, frontend.protocol, name(frontend.address));
             rules.push(std::mem::replace(&mut verdict, format!("goto {chain}")));
             self.chains.insert(chain, rules);
         }
         self.add_element(maps.frontends, key, format!(" : {verdict}"));
-    }
-
-    /// Rules for known clients, then for new ones. If the sets are full, none matches, and the client has no affinity.
-    fn affinity(&mut self, frontend: Frontend, backends: &[Backend], seconds: u32) -> Vec<String> {
-        let (ip, protocol) = (Family::of(frontend.address.ip()), frontend.protocol);
-        let (mut known, mut new) = (Vec::new(), Vec::new());
-        for (position, Backend { address, .. }) in backends.iter().enumerate() {
-            // The timeout is part of the name, because that of a set cannot be changed.
-            let clients = format!("clients/{protocol}/{}/{}/{seconds}", name(frontend.address), name(*address));
-            let action =
-                format!("meta l4proto {} update @{clients} {{ {ip} saddr }} dnat to {address}", protocol as u8);
-            known.push(format!("{ip} saddr @{clients} {action}"));
-            new.push(format!("numgen random mod {} == 0 {action}", backends.len() - position));
-            self.sets.insert(clients, format!("{{ typeof {ip} saddr; flags dynamic, timeout; timeout {seconds}s; }}"));
-        }
-        [known, new].concat()
     }
 
     fn add_element(&mut self, map: &'static str, key: String, value: String) {

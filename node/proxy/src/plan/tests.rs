@@ -107,3 +107,15 @@ fn external_addresses_cannot_take_the_api_servers_of_an_agent() {
     let frontends: Vec<_> = routes.keys().map(|frontend| frontend.address.to_string()).collect();
     assert_eq!(frontends, ["10.96.0.5:443", "10.96.0.5:7443", "192.0.2.2:443"]);
 }
+
+#[test]
+fn namespaces_are_spread_over_the_shared_sets_of_clients() {
+    let set_of = |namespace: usize, name: &str| {
+        let metadata = json!({"namespace": format!("team-{namespace}"), "name": name});
+        let plan = planned(json!({"metadata": metadata, "spec": {"sessionAffinity": "ClientIP"}}), &[]);
+        plan.routes.values().next().unwrap().affinity_set
+    };
+    assert!((0..10).all(|namespace| set_of(namespace, "a") == set_of(namespace, "b")));
+    let used: BTreeSet<u8> = (0..500).map(|namespace| set_of(namespace, "a")).collect();
+    assert_eq!(used, (0..affinity::SHARED_SETS).collect::<BTreeSet<u8>>());
+}

@@ -1,6 +1,7 @@
 //! The same scenarios for every mode.
 
 use super::lab::{Lab, until};
+use crate::nftables::clients::CLIENTS_PER_SET_MAX;
 use crate::sync::Proxy;
 use crate::{Informers, Mode, Options};
 use api_client::{Informer, Key};
@@ -40,6 +41,20 @@ fn check_affinity_limit(lab_name: &str, mode: Mode) {
         let found: Vec<_> = routes.map(|route| (route.backends.len(), route.affinity_seconds.is_some())).collect();
         assert_eq!(found, [(100, has_affinity); 30], "{name}");
     }
+}
+
+#[test]
+fn a_full_set_of_clients_keeps_the_known_ones_and_serves_new_ones_without_affinity() {
+    let Some(lab) = Lab::new("clients") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let affinity = json!({"sessionAffinity": "ClientIP"});
+    node.set(affinity.clone(), &["a"]);
+    assert_eq!(reached(&lab, "c", CLUSTER_IPS[0]), "a");
+    let (set, free) = (crate::affinity::shared_set("default"), CLIENTS_PER_SET_MAX - 1);
+    let elements = format!("seq -f '203.0.113.1 . %.0f,' {free}");
+    lab.shell(&format!("(echo 'add element ip raftsman-services clients-{set} {{'; {elements}; echo '}}') | nft -f -"));
+    node.set(affinity, &["a", "b"]);
+    assert_eq!(["c", "outside"].map(|client| reached(&lab, client, CLUSTER_IPS[0])), ["a", "a b"]);
 }
 
 #[test]
