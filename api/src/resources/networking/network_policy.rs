@@ -132,7 +132,7 @@ fn blocks(spec: &Value) -> impl Iterator<Item = &Value> {
     let rules = RULES
         .into_iter()
         .flat_map(move |(direction, peers)| list(spec, direction).iter().flat_map(move |rule| list(rule, peers)));
-    rules.map(|peer| &peer["ipBlock"])
+    rules.filter(|peer| has(peer, "ipBlock")).map(|peer| &peer["ipBlock"])
 }
 
 fn ranges_of(block: &Value) -> impl Iterator<Item = &str> {
@@ -274,6 +274,18 @@ mod tests {
             [
                 "spec.egress[0].to[0].ipBlock.cidr: Invalid value: \"10.0.0.2/8\": must not have bits set beyond the prefix length"
             ]
+        );
+    }
+
+    #[test]
+    fn an_update_cannot_add_an_empty_exception() {
+        let to = |peer: Value| policy(json!({"egress": [{"to": [peer]}]}));
+        let old = created(&NetworkPolicy, to(json!({"podSelector": {}})));
+        let new = updated(&NetworkPolicy, to(json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": [""]}})), &old);
+        assert_eq!(
+            messages(NetworkPolicy.validate_update(&new, &old)),
+            ["spec.egress[0].to[0].ipBlock.except[0]: Invalid value: \"\": must be a valid CIDR value, \
+              (e.g. 10.9.8.0/24 or 2001:db8::/64)"]
         );
     }
 
