@@ -102,7 +102,7 @@ pub(super) fn validate_named(
 
 /// Validates that a container only uses claims of its pod, and each only once.
 fn validate_claims(requirements: &Value, known: &BTreeSet<&str>, path: &Path, errors: &mut ErrorList) {
-    let mut seen = BTreeSet::new();
+    let mut seen: BTreeSet<(&str, &str)> = BTreeSet::new();
     for (index, claim) in list(requirements, "claims").iter().enumerate() {
         let path = path.index(index);
         let name = text(claim, "name");
@@ -114,8 +114,12 @@ fn validate_claims(requirements: &Value, known: &BTreeSet<&str>, path: &Path, er
         if !request.is_empty() {
             check::dns_label(request, &path.child("request"), errors);
         }
-        if !seen.insert((name, request)) || (!request.is_empty() && seen.contains(&(name, ""))) {
+        // An entry without a request stands for all requests of the claim, and sorts before them.
+        let first = seen.range((name, "")..).next().filter(|(claim, _)| *claim == name);
+        if first.is_some_and(|(_, earlier)| earlier.is_empty() || request.is_empty()) {
             errors.push(Error::duplicate(&path, name));
+        } else if !seen.insert((name, request)) {
+            errors.push(Error::duplicate(&path, format!("{name}/{request}")));
         }
         // Each of these errors repeats all names.
         if !known.contains(name) && !errors.is_full() {

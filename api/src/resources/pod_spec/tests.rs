@@ -144,6 +144,19 @@ fn resource_names_and_amounts_are_validated() {
     );
 }
 
+#[test]
+fn a_container_uses_each_request_of_a_claim_once() {
+    let errors = |first: &str, second: &str| {
+        let claims = json!([{"name": "a", "request": first}, {"name": "a", "request": second}]);
+        let spec = json!({"resourceClaims": [{"name": "a", "resourceClaimName": "a"}]});
+        check(json!({"resources": {"claims": claims}}), spec).join("; ")
+    };
+    assert_eq!(errors("r", "s"), "");
+    for (first, second, shown) in [("r", "", "a"), ("", "r", "a"), ("", "", "a"), ("r", "r", "a/r")] {
+        assert_eq!(errors(first, second), format!("s.containers[0].resources.claims[1]: Duplicate value: \"{shown}\""));
+    }
+}
+
 // proves: AM-33
 #[test]
 fn quantities_are_converted_to_canonical_form() {
