@@ -47,7 +47,20 @@ pub(crate) fn subdomain(value: &str, path: &Path, errors: &mut ErrorList) {
 
 /// A DNS-1123 subdomain whose labels may contain underscores, as allowed for DNS search domains.
 pub(crate) fn subdomain_with_underscore(value: &str, path: &Path, errors: &mut ErrorList) {
-    if !errors.is_full() && !names::is_dns1123_subdomain(&value.replace('_', "a")).is_empty() {
+    if errors.is_full() {
+        return;
+    }
+    if value.len() > names::SUBDOMAIN_BYTES_MAX {
+        errors.push(Error::invalid(path, value, names::max_length_error(names::SUBDOMAIN_BYTES_MAX)));
+    }
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_label = |label: &str| {
+        let rest = label.strip_prefix('_').unwrap_or(label);
+        rest.starts_with(is_alphanumeric)
+            && rest.ends_with(is_alphanumeric)
+            && rest.chars().all(|c| is_alphanumeric(c) || matches!(c, '-' | '_'))
+    };
+    if !value.split('.').all(is_label) {
         let text = names::regex_error(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and \
              must start and end with an alphanumeric character",

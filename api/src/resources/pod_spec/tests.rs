@@ -157,6 +157,16 @@ fn a_container_uses_each_request_of_a_claim_once() {
     }
 }
 
+#[test]
+fn a_label_of_a_search_domain_can_begin_but_not_end_with_an_underscore() {
+    let errors = |domain: &str| check(json!({}), json!({"dnsConfig": {"searches": [domain]}})).join("; ");
+    assert_eq!(errors("_sip._tcp.a__b.example"), "");
+    for domain in ["_", "a_", "a_.b", "__a", "_-a", "a..b"] {
+        assert!(errors(domain).contains("a lowercase RFC 1123 subdomain"), "{domain}");
+    }
+    assert!(errors(&"a".repeat(254)).ends_with("must be no more than 253 characters"));
+}
+
 // proves: AM-33
 #[test]
 fn quantities_are_converted_to_canonical_form() {
