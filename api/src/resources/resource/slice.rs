@@ -8,7 +8,7 @@ use super::rules::{self, items, unique};
 use crate::registry::strategy::{Column, Cx, KindInfo, SelectableFields, Strategy};
 use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::pod_spec::affinity::validate_node_selector;
-use crate::resources::value::{by_text, child, flag, has, int, list, name, text};
+use crate::resources::value::{by_text, child, default_absent, flag, has, int, list, name, text};
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
@@ -32,7 +32,9 @@ impl Strategy for ResourceSlice {
     }
 
     fn default(&self, object: &mut Value) {
-        child(object, "spec").and_then(|spec| child(spec, "pool"));
+        if let Some(pool) = child(object, "spec").and_then(|spec| child(spec, "pool")) {
+            default_absent(pool, "generation", 0);
+        }
     }
 
     fn prepare_for_create(&self, cx: &Cx<'_>, object: &mut Value) {

@@ -14,6 +14,11 @@ fn a_device_without_attributes_stays_without_them() {
     assert_eq!(stored["spec"]["devices"], json!([{"name": "gpu-0"}]));
 }
 
+#[test]
+fn a_pool_without_a_generation_gets_zero() {
+    assert_eq!(created(&ResourceSlice, slice(json!({})))["spec"]["pool"]["generation"], 0);
+}
+
 // proves: AG-22
 #[test]
 fn devices_are_validated() {
