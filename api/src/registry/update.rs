@@ -240,7 +240,10 @@ impl Registry {
         }
         // In kube-apiserver the status of a built-in kind is a struct, which cannot be absent.
         if part == Part::Status && kind.custom().is_none() && old["status"].is_object() && new["status"].is_null() {
-            api_machinery::value::set(new, &["status"], serde_json::json!({}));
+            // A separate object gets the defaults, so that the stored spec does not change.
+            let mut empty = serde_json::json!({"status": {}});
+            strategy.default(&mut empty);
+            api_machinery::value::set(new, &["status"], empty["status"].take());
         }
         metadata::drop_empty_metadata(new);
         meta::set_gvk(new, &kind.api_version, &kind.info.kind);

@@ -83,6 +83,15 @@ async fn an_update_without_a_status_leaves_an_empty_one() {
     assert_eq!(updated["status"], json!({}));
 }
 
+#[tokio::test]
+async fn an_update_without_a_status_leaves_its_required_counters() {
+    let (server, sets) = (Server::start().await, "/apis/apps/v1/namespaces/default/statefulsets");
+    let set = json!({"metadata": {"name": "s"}, "spec": deployment("s")["spec"]});
+    server.post(sets, &set).await.expect(201);
+    let updated = server.put(&format!("{sets}/s/status"), &set).await.expect(200);
+    assert_eq!(updated["status"], json!({"replicas": 0, "availableReplicas": 0}));
+}
+
 // proves: AM-30
 #[tokio::test]
 async fn the_table_of_a_scale_has_columns_of_its_own() {
