@@ -30,6 +30,10 @@ impl Call<'_> {
         }
         if is_scale {
             let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
+            if subresource::lacks_replicas(self.kind, &object) {
+                let [path, _] = self.kind.strategy.replicas_paths();
+                return Err(Status::internal_error(format!("the spec replicas field {path:?} does not exist")));
+            }
             return self.object(StatusCode::OK, &Object::Unstored(subresource::scale_of(self.kind, &object)));
         }
         self.object(StatusCode::OK, &Object::Stored(stored))

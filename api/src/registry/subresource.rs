@@ -41,7 +41,7 @@ pub(crate) fn replicas_paths(kind: &Kind) -> [Vec<&str>; 2] {
 }
 
 /// True for a custom object without replicas in its spec. In a built-in one that means 0.
-pub(super) fn lacks_replicas(kind: &Kind, object: &Value) -> bool {
+pub(crate) fn lacks_replicas(kind: &Kind, object: &Value) -> bool {
     kind.custom().is_some() && value::i64_at(object, &replicas_paths(kind)[0]).is_none()
 }
 

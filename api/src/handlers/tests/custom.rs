@@ -140,6 +140,16 @@ async fn a_status_update_checks_only_the_status() {
 }
 
 #[tokio::test]
+async fn the_scale_of_an_object_without_replicas_cannot_be_read() {
+    let (server, scale) = (Server::with_hats().await, format!("{HAT}/scale"));
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let rejected = server.get(&scale).await.expect(500);
+    assert_eq!(rejected["message"], r#"Internal error occurred: the spec replicas field ".spec.size" does not exist"#);
+    server.patch(HAT, "merge-patch", &json!({"spec": {"size": 0}})).await.expect(200);
+    server.get(&scale).await.expect(200);
+}
+
+#[tokio::test]
 async fn a_patch_of_the_scale_must_set_replicas_if_the_object_has_none() {
     let (server, scale) = (Server::with_hats().await, format!("{HAT}/scale"));
     server.post(HATS, &hat("a", json!({}))).await.expect(201);
