@@ -94,7 +94,7 @@ impl Server {
         let mut reader = tokio::io::BufReader::new((&mut client).take(LINE_BYTES_MAX));
         tokio::time::timeout(CLIENT_TIMEOUT, reader.read_until(b'\n', &mut line)).await??;
         let request: Request = serde_json::from_slice(&line).context("malformed request")?;
-        let reply = self.handle(request).await.map_err(|error| format!("{error:#}"));
+        let reply = self.handle(request).await.map_err(|error| explain(&error));
         let mut response = serde_json::to_vec(&reply)?;
         response.push(b'\n');
         tokio::time::timeout(CLIENT_TIMEOUT, client.write_all(&response)).await??;
@@ -185,6 +185,18 @@ impl Server {
     }
 }
 
+/// The message of an error, with advice if the store had no leader or no quorum.
+fn explain(error: &anyhow::Error) -> String {
+    use store_client::Error;
+    match error.downcast_ref::<Error>() {
+        Some(cause) if [Error::TIMEOUT, Error::NO_LEADER, Error::LEADER_CHANGED].contains(cause) => format!(
+            "{error:#}; the change may still take effect. Check `raftsman member list`, and repeat the command when it shows a \
+             leader. If a majority is lost for ever, stop this server and run `raftsman member reset`"
+        ),
+        _ => format!("{error:#}"),
+    }
+}
+
 /// Fails if the voters that remain after a removal would have no quorum.
 fn check_remaining(members: &[MemberOverview], removed: u64) -> Result<()> {
     let remaining = members.iter().filter(|member| !member.is_learner && member.id != removed);
@@ -232,6 +244,15 @@ mod tests {
             lag_entries: (id < responding).then_some(0),
         };
         (0..count).map(member).collect()
+    }
+
+    #[test]
+    fn a_change_that_timed_out_is_reported_with_advice() {
+        let message = explain(&anyhow::Error::from(store_client::Error::TIMEOUT));
+        assert!(message.starts_with("etcdserver: request timed out; "), "{message}");
+        assert!(message.contains("raftsman member reset"), "{message}");
+        let message = explain(&anyhow::Error::from(store_client::Error::MEMBER_NOT_FOUND));
+        assert_eq!(message, "etcdserver: member not found");
     }
 
     #[test]
