@@ -65,6 +65,7 @@ impl Save {
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
         warn_if_unconfirmed(&archive);
+        warn_if_keys_are_lacking(&archive.files()?);
         Ok(())
     }
 }
@@ -72,6 +73,12 @@ impl Save {
 pub(crate) fn warn_if_unconfirmed(archive: &Archive) {
     if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {
         eprintln!("warning: no quorum confirmed this backup: the newest writes may be missing");
+    }
+}
+
+pub(crate) fn warn_if_keys_are_lacking(files: &[AttachedFile]) {
+    if let Err(error) = attached::check(files) {
+        eprintln!("warning: {error}");
     }
 }
 
@@ -111,7 +118,9 @@ impl Verify {
     fn run(self) -> Result<()> {
         let archive = Archive::open(&self.file)?;
         let keys = archive.count_keys().context("the state in the backup cannot be restored")?;
-        let files: Vec<String> = archive.files()?.into_iter().map(|file| file.name).collect();
+        let files = archive.files()?;
+        let has_keys = attached::check(&files);
+        let files: Vec<String> = files.into_iter().map(|file| file.name).collect();
         let hash: String = archive.hash().iter().map(|byte| format!("{byte:02x}")).collect();
         let manifest = archive.manifest();
         let created = manifest.map(|manifest| i64::try_from(manifest.created_unix_seconds).unwrap_or(i64::MAX));
@@ -151,6 +160,6 @@ impl Verify {
         if manifest.is_some_and(|manifest| !manifest.is_complete) {
             bail!("no quorum confirmed this backup: the newest writes may be missing");
         }
-        Ok(())
+        has_keys
     }
 }

@@ -5,7 +5,7 @@
 mod settings;
 mod staging;
 
-use crate::backup::{SETTINGS_FILE, attached, warn_if_unconfirmed};
+use crate::backup::{SETTINGS_FILE, attached, warn_if_keys_are_lacking, warn_if_unconfirmed};
 use crate::config;
 use anyhow::{Context, Result};
 use clap::Args;
@@ -77,6 +77,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         crate::files::write_private(&staging.path().join(SETTINGS_FILE), text.as_bytes())?;
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
+    warn_if_keys_are_lacking(&files);
     report(arguments, &archive, &restored, origin, is_server);
     Ok(())
 }

@@ -8,6 +8,8 @@ use store::backup::AttachedFile;
 
 /// The folder of keys.
 const PKI: &str = "pki";
+/// Files in that folder without which a restored server starts with new CAs, or not at all. The keys of CAs may be kept elsewhere.
+const REQUIRED: [&str; 3] = ["ca.crt", "store-ca.crt", "service-account.key"];
 /// Largest file that is included: certificates and keys are far smaller.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of files; each server of a cluster has six.
@@ -44,6 +46,31 @@ pub(super) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
         files.push(read(&path, encryption)?);
     }
     Ok(files)
+}
+
+/// Fails if these are the files of a server, and one that a restore needs is missing, empty or truncated.
+pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
+    if files.iter().all(|file| file.name != SETTINGS_FILE) {
+        return Ok(());
+    }
+    let is_damaged = |file: &&AttachedFile| {
+        let text = String::from_utf8_lossy(&file.content);
+        if file.name.ends_with(ENCRYPTION_FILE) {
+            text.trim().is_empty()
+        } else {
+            file.name != SETTINGS_FILE && !text.contains("-----END ")
+        }
+    };
+    let required = REQUIRED.into_iter().map(|name| format!("{PKI}/{name}"));
+    let mut lacking: Vec<String> = required.filter(|name| files.iter().all(|file| file.name != *name)).collect();
+    lacking.extend(files.iter().filter(is_damaged).map(|file| file.name.clone()));
+    if !lacking.is_empty() {
+        bail!(
+            "these files are missing, empty or truncated in the backup: {}; copy them from another server or an older backup",
+            lacking.join(" ")
+        );
+    }
+    Ok(())
 }
 
 /// Runs [`collect`] on a thread for blocking work: it waits for a file lock, and can read from another file system.
@@ -99,6 +126,23 @@ mod tests {
         for name in ["../key", "/etc/key", "pki/../../key", ""] {
             let file = AttachedFile { name: name.to_owned(), content: Vec::new() };
             assert!(write(folder.path(), &file).is_err(), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn missing_and_truncated_keys_of_a_server_are_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = folder.path().join(PKI);
+        let checked = || check(&collect(folder.path()).unwrap()).map_err(|error| error.to_string());
+        assert_eq!(checked(), Ok(()), "a store alone has no keys");
+        std::fs::write(folder.path().join(SETTINGS_FILE), "").unwrap();
+        assert!(checked().unwrap_err().contains("pki/ca.crt"));
+        crate::pki::Pki::create(&pki).unwrap();
+        std::fs::remove_file(pki.join("ca.key")).unwrap();
+        assert_eq!(checked(), Ok(()));
+        for (name, content) in [("service-account.key", "-----BEGIN "), (ENCRYPTION_FILE, "")] {
+            std::fs::write(pki.join(name), content).unwrap();
+            assert!(checked().unwrap_err().contains(name), "{name}");
         }
     }
 

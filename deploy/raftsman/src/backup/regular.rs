@@ -127,7 +127,8 @@ impl Files {
     /// Writes a new backup and removes the oldest ones. Returns the time in its name.
     ///
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
-    /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left.
+    /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. So is a backup that
+    /// lacks keys: older ones may have their only copies.
     async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
@@ -135,6 +136,7 @@ impl Files {
         let time = Timestamp::now();
         let path = self.dir.join(self.name(time));
         let attached = attached::collect_async(data_dir).await?;
+        let has_keys = attached::check(&attached);
         let (dir, file) = (self.dir.clone(), path.clone());
         let open = move |bytes| {
             check_space(&dir, bytes).map_err(std::io::Error::other)?;
@@ -142,9 +144,10 @@ impl Files {
             Ok(target.paced(BYTES_PER_SECOND_MAX))
         };
         let (target, saved) = backups.save(attached, open).await?;
-        if !saved.manifest.is_complete {
+        if !saved.manifest.is_complete || has_keys.is_err() {
             let file = self.unconfirmed();
             tokio::task::spawn_blocking(move || target.commit_as(file)).await??;
+            has_keys?;
             bail!("no quorum confirmed {}: the newest writes may be missing", self.unconfirmed().display());
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
@@ -286,6 +289,26 @@ mod tests {
         assert!(!unconfirmed.exists());
         cut_off.shut_down().await;
         healthy.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_without_keys_is_a_failure_and_replaces_no_complete_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
+        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let supervisor = Supervisor::new();
+        let member = store::start(store::Config::single(folder.path().join("store")), &supervisor).await.unwrap();
+        fs::write(folder.path().join(crate::backup::SETTINGS_FILE), "").unwrap();
+        crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
+        files.add(&settings, folder.path(), &member.backups()).await.unwrap();
+        let complete = files.list().unwrap();
+
+        fs::remove_dir_all(folder.path().join("pki")).unwrap();
+        let error = files.add(&settings, folder.path(), &member.backups()).await.unwrap_err();
+        assert!(error.to_string().contains("pki/ca.crt"), "{error:#}");
+        assert_eq!(files.list().unwrap(), complete);
+        assert!(files.unconfirmed().is_file());
+        member.shut_down().await;
     }
 
     #[test]
