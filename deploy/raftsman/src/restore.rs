@@ -72,6 +72,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for file in files.iter().filter(|file| file.name != SETTINGS_FILE) {
         attached::write(staging.path(), file)?;
     }
+    let warning = settings.as_ref().and_then(|settings| settings.warning_for(&name));
     if let Some(settings) = settings {
         let text = settings.adapted(&arguments.data_dir, &name, initial_cluster)?;
         crate::files::write_private(&staging.path().join(SETTINGS_FILE), text.as_bytes())?;
@@ -79,6 +80,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     staging.commit().context("the restored data cannot be moved to its place")?;
     warn_if_keys_are_lacking(&files);
     report(arguments, &archive, &restored, origin, is_server);
+    if let Some(warning) = warning {
+        eprintln!("warning: {}: {warning}", arguments.data_dir.join(SETTINGS_FILE).display());
+    }
     Ok(())
 }
 

@@ -4,6 +4,9 @@ use anyhow::{Context, Result};
 use std::path::Path;
 use toml::{Table, Value};
 
+/// Settings that differ between the servers of a cluster, and that a restore cannot adapt.
+const OF_ONE_MACHINE: [&str; 5] = ["bind-address", "advertise-address", "node-name", "node-ip", "pod-cidr"];
+
 /// A configuration file in a backup.
 pub(super) struct Settings(Table);
 
@@ -16,6 +19,15 @@ impl Settings {
     /// The server's name, if it was set.
     pub(super) fn name(&self) -> Option<String> {
         self.0.get("name")?.as_str().map(str::to_owned)
+    }
+
+    /// A warning if the settings are those of a server with another name, and some of them differ between machines.
+    pub(super) fn warning_for(&self, name: &str) -> Option<String> {
+        let source = self.name().unwrap_or_else(|| "default".to_owned());
+        let found: Vec<String> =
+            OF_ONE_MACHINE.into_iter().filter_map(|key| Some(format!("{key} = {}", self.0.get(key)?))).collect();
+        (source != name && !found.is_empty())
+            .then(|| format!("the backup is from the server {source:?}; correct these settings: {}", found.join(", ")))
     }
 
     /// The settings with a new data directory, name and cluster.
@@ -55,6 +67,15 @@ mod tests {
     fn adapted(name: &str, initial_cluster: Option<&str>) -> Table {
         let settings = Settings::parse(BEFORE.as_bytes()).unwrap();
         settings.adapted(Path::new("/new"), name, initial_cluster).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn the_addresses_of_another_server_are_reported() {
+        let settings = Settings::parse(b"name = 'a'\nbind-address = '10.0.0.1'").unwrap();
+        assert_eq!(settings.warning_for("a"), None);
+        let warning = settings.warning_for("b").unwrap();
+        assert!(warning.ends_with("bind-address = \"10.0.0.1\""), "{warning}");
+        assert_eq!(Settings::parse(BEFORE.as_bytes()).unwrap().warning_for("b"), None);
     }
 
     #[test]
