@@ -53,12 +53,14 @@ pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
     if files.iter().all(|file| file.name != SETTINGS_FILE) {
         return Ok(());
     }
+    // Other certificates can be signed again, and a server starts with damaged ones that it does not use.
+    let is_needed = |name: &str| name.ends_with(".key") || name.ends_with("/ca.crt") || name.ends_with("-ca.crt");
     let is_damaged = |file: &&AttachedFile| {
         let text = String::from_utf8_lossy(&file.content);
         if file.name.ends_with(ENCRYPTION_FILE) {
             text.trim().is_empty()
         } else {
-            file.name != SETTINGS_FILE && !text.contains("-----END ")
+            is_needed(&file.name) && !text.contains("-----END ")
         }
     };
     let required = REQUIRED.into_iter().map(|name| format!("{PKI}/{name}"));
@@ -66,7 +68,8 @@ pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
     lacking.extend(files.iter().filter(is_damaged).map(|file| file.name.clone()));
     if !lacking.is_empty() {
         bail!(
-            "these files are missing, empty or truncated in the backup: {}; copy them from another server or an older backup",
+            "these files are missing, empty or truncated in the backup: {}; copy them to the data directory from another server or \
+             an older backup",
             lacking.join(" ")
         );
     }
@@ -143,6 +146,19 @@ mod tests {
         for (name, content) in [("service-account.key", "-----BEGIN "), (ENCRYPTION_FILE, "")] {
             std::fs::write(pki.join(name), content).unwrap();
             assert!(checked().unwrap_err().contains(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_the_certificates_of_cas_must_be_complete() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join(SETTINGS_FILE), "").unwrap();
+        crate::pki::Pki::create(&folder.path().join(PKI)).unwrap();
+        for (name, is_reported) in [("removed.store.crt", false), ("store-ca.crt", true), ("ca.crt", true)] {
+            let name = format!("{PKI}/{name}");
+            std::fs::write(folder.path().join(&name), "").unwrap();
+            let checked = check(&collect(folder.path()).unwrap());
+            assert_eq!(checked.is_err_and(|error| error.to_string().contains(&name)), is_reported, "{name}");
         }
     }
 
