@@ -50,9 +50,9 @@ pub(super) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
 
 /// Fails if these are the files of a server, and one that a restore needs is missing, empty or truncated.
 pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
-    if files.iter().all(|file| file.name != SETTINGS_FILE) {
-        return Ok(());
-    }
+    let Some(settings) = files.iter().find(|file| file.name == SETTINGS_FILE) else { return Ok(()) };
+    let settings: toml::Table = String::from_utf8_lossy(&settings.content).parse().unwrap_or_default();
+    let is_encrypted = settings.get("secrets-encryption").and_then(toml::Value::as_bool) == Some(true);
     // Other certificates can be signed again, and a server starts with damaged ones that it does not use.
     let is_needed = |name: &str| name.ends_with(".key") || name.ends_with("/ca.crt") || name.ends_with("-ca.crt");
     let is_damaged = |file: &&AttachedFile| {
@@ -63,7 +63,8 @@ pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
             is_needed(&file.name) && !text.contains("-----END ")
         }
     };
-    let required = REQUIRED.into_iter().map(|name| format!("{PKI}/{name}"));
+    let required =
+        REQUIRED.into_iter().chain(is_encrypted.then_some(ENCRYPTION_FILE)).map(|name| format!("{PKI}/{name}"));
     let mut lacking: Vec<String> = required.filter(|name| files.iter().all(|file| file.name != *name)).collect();
     lacking.extend(files.iter().filter(is_damaged).map(|file| file.name.clone()));
     if !lacking.is_empty() {
@@ -160,6 +161,17 @@ mod tests {
             let checked = check(&collect(folder.path()).unwrap());
             assert_eq!(checked.is_err_and(|error| error.to_string().contains(&name)), is_reported, "{name}");
         }
+    }
+
+    #[test]
+    fn a_server_that_encrypts_secrets_needs_their_keys_in_its_backups() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join(SETTINGS_FILE), "secrets-encryption = true").unwrap();
+        let pki = crate::pki::Pki::create(&folder.path().join(PKI)).unwrap();
+        let error = check(&collect(folder.path()).unwrap()).unwrap_err().to_string();
+        assert!(error.contains("pki/encryption.yaml"), "{error}");
+        std::fs::write(pki.encryption_file(), "keys").unwrap();
+        check(&collect(folder.path()).unwrap()).unwrap();
     }
 
     // proves: SE-15
