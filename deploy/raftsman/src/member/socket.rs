@@ -190,8 +190,9 @@ fn explain(error: &anyhow::Error) -> String {
     use store_client::Error;
     match error.downcast_ref::<Error>() {
         Some(cause) if [Error::TIMEOUT, Error::NO_LEADER, Error::LEADER_CHANGED].contains(cause) => format!(
-            "{error:#}; the change may still take effect. Check `raftsman member list`, and repeat the command when it shows a \
-             leader. If a majority is lost for ever, stop this server and run `raftsman member reset`"
+            "{error:#}; the change may still take effect. Wait until `raftsman member list` shows a leader, and repeat \
+             the command if necessary. If `member replace` has already removed the server, continue with `member add`. If a \
+             majority is lost permanently, stop this server and run `raftsman member reset`"
         ),
         _ => format!("{error:#}"),
     }
@@ -209,7 +210,7 @@ fn check_remaining(members: &[MemberOverview], removed: u64) -> Result<()> {
     let names: Vec<&str> = silent.iter().map(|member| member.name.as_str()).collect();
     bail!(
         "the remaining servers would have no quorum: no response from {}. Start them, or remove a lost server before a running \
-         one. If a majority is lost for ever, stop this server and run `raftsman member reset`",
+         one. If a majority is lost permanently, stop this server and run `raftsman member reset`",
         names.join(", ")
     )
 }
@@ -251,6 +252,7 @@ mod tests {
         let message = explain(&anyhow::Error::from(store_client::Error::TIMEOUT));
         assert!(message.starts_with("etcdserver: request timed out; "), "{message}");
         assert!(message.contains("raftsman member reset"), "{message}");
+        assert!(message.contains("member add"), "{message}");
         let message = explain(&anyhow::Error::from(store_client::Error::MEMBER_NOT_FOUND));
         assert_eq!(message, "etcdserver: member not found");
     }
