@@ -27,7 +27,7 @@ impl Settings {
         let found: Vec<String> =
             OF_ONE_MACHINE.into_iter().filter_map(|key| Some(format!("{key} = {}", self.0.get(key)?))).collect();
         (source != name && !found.is_empty())
-            .then(|| format!("the backup is from the server {source:?}; correct these settings: {}", found.join(", ")))
+            .then(|| format!("the backup is from the server {source:?}; check these settings: {}", found.join(", ")))
     }
 
     /// The settings with a new data directory, name and cluster.
