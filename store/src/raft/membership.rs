@@ -69,7 +69,7 @@ pub(super) enum Step {
     Change(ChangeMembers),
     /// Transfer the leadership.
     Transfer,
-    /// Wait until the previous change is committed, and plan again.
+    /// Wait until the previous change is committed, or until more members have acknowledged a message, and plan again.
     Wait,
     /// Leave the joint consensus of the previous change, and plan again.
     LeaveJoint,
@@ -145,11 +145,14 @@ pub(super) fn next_id(view: &View<'_>) -> u64 {
     u64::from_be_bytes(id).max(1)
 }
 
-/// Decides about a change.
+/// Decides about a change. `confirmed` has the members that have acknowledged a message sent after the request arrived.
+///
+/// A member that has just stopped still counts as responding, and a change that has begun cannot be undone. So a change waits until
+/// the members that it needs are confirmed, or no longer count as responding.
 ///
 /// # Errors
 /// The change is invalid, or it could cost the quorum.
-pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error> {
+pub(super) fn plan(change: &MemberChange, view: &View<'_>, confirmed: &BTreeSet<u64>) -> Result<Step, Error> {
     // A leader that has removed itself leads until it has handed over. The next one decides.
     if !view.voters().contains(&view.own) {
         return Err(Error::NOT_LEADER);
@@ -175,17 +178,19 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error
             if view.learners(*promote).count() >= if *promote { JOINING_MAX } else { view.rules.learners_max } {
                 return Err(Error::TOO_MANY_LEARNERS);
             }
-            let voters = view.voters();
-            let responding = voters.iter().filter(|id| view.responds(**id)).count();
-            // The new member counts as one that does not respond.
-            if view.rules.is_strict && voters.len() > 1 && responding < quorum(voters.len() + 1) {
-                return Err(Error::UNHEALTHY);
-            }
             let joined = Some(Joined { log_id: 0, promote: *promote });
             let node = Node { name: name.clone(), peer_urls: peer_urls.clone(), joined };
-            Ok(Step::Change(ChangeMembers::AddNodes(nodes(next_id(view), node))))
+            let id = next_id(view);
+            let changes = ChangeMembers::AddNodes(nodes(id, node));
+            let mut voters = view.voters();
+            if voters.len() == 1 {
+                return Ok(Step::Change(changes));
+            }
+            // The new member counts as a voter that does not respond.
+            voters.insert(id);
+            change_with_quorum(changes, &voters, view, confirmed)
         }
-        MemberChange::Remove { id } => plan_removal(*id, view),
+        MemberChange::Remove { id } => plan_removal(*id, view, confirmed),
         MemberChange::Update { id, peer_urls } => {
             check_urls(peer_urls)?;
             let node = view.node(*id)?;
@@ -200,13 +205,17 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error
         }
         MemberChange::Promote { id } => {
             view.node(*id)?;
-            if view.voters().contains(id) {
+            let mut voters = view.voters();
+            if !voters.insert(*id) {
                 return Err(Error::MEMBER_NOT_LEARNER);
             }
             if !view.is_in_sync(*id) {
                 return Err(Error::LEARNER_NOT_READY);
             }
-            Ok(Step::Change(ChangeMembers::AddVoterIds(BTreeSet::from([*id]))))
+            if !confirmed.contains(id) {
+                return Ok(Step::Wait);
+            }
+            change_with_quorum(ChangeMembers::AddVoterIds(BTreeSet::from([*id])), &voters, view, confirmed)
         }
         MemberChange::Start { id, name, log_id } => {
             let node = view.node(*id)?;
@@ -227,22 +236,37 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>) -> Result<Step, Error
     }
 }
 
-fn plan_removal(id: u64, view: &View<'_>) -> Result<Step, Error> {
+fn plan_removal(id: u64, view: &View<'_>, confirmed: &BTreeSet<u64>) -> Result<Step, Error> {
     view.node(id)?;
-    let voters = view.voters();
-    if !voters.contains(&id) {
+    let mut voters = view.voters();
+    if !voters.remove(&id) {
         return Ok(Step::Change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))));
     }
-    let remaining = voters.iter().filter(|voter| **voter != id);
-    let needed = quorum(voters.len() - 1);
-    if remaining.clone().count() < needed {
+    if voters.is_empty() {
         return Err(Error::NOT_ENOUGH_STARTED);
     }
-    // A member that does not respond is no part of the present quorum.
-    if view.rules.is_strict && view.responds(id) && remaining.filter(|voter| view.responds(**voter)).count() < needed {
+    change_with_quorum(ChangeMembers::RemoveVoters(BTreeSet::from([id])), &voters, view, confirmed)
+}
+
+/// Allows a change once a quorum of `voters`, the voters after the change, is confirmed.
+fn change_with_quorum(
+    changes: ChangeMembers,
+    voters: &BTreeSet<u64>,
+    view: &View<'_>,
+    confirmed: &BTreeSet<u64>,
+) -> Result<Step, Error> {
+    if !view.rules.is_strict {
+        return Ok(Step::Change(changes));
+    }
+    let needed = quorum(voters.len());
+    let responding = voters.iter().copied().filter(|id| view.responds(*id));
+    if responding.clone().count() < needed {
         return Err(Error::UNHEALTHY);
     }
-    Ok(Step::Change(ChangeMembers::RemoveVoters(BTreeSet::from([id]))))
+    if responding.filter(|id| *id == view.own || confirmed.contains(id)).count() < needed {
+        return Ok(Step::Wait);
+    }
+    Ok(Step::Change(changes))
 }
 
 /// The error for a member that starts with another log than the one that it began with.

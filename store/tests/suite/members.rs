@@ -5,7 +5,6 @@ use crate::support::*;
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use store::StartError;
 use store::peer::Method;
 use store_client::{Error, Store};
@@ -84,7 +83,14 @@ async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
     let entries = cluster.net.hold(Method::Append, Some(cluster.id(learner)), false, 0);
     let (members, before) = (cluster.member(0).members(), cluster.member(0).status().last_index);
     let listing = async {
-        let has_begun = || async { (cluster.member(0).status().last_index > before).then_some(()) };
+        let has_begun = || async {
+            // The promotion needs a response to a heartbeat. A single permit is too little for its two entries.
+            let is_proposed = cluster.member(0).status().last_index > before;
+            if !is_proposed && entries.permits.available_permits() == 0 {
+                entries.permits.add_permits(1);
+            }
+            is_proposed.then_some(())
+        };
         eventually("the promotion has begun", has_begun).await;
         assert_eq!(cluster.voters(0).await, [cluster.id(0)]);
         entries.permits.close();
@@ -246,8 +252,7 @@ async fn a_removal_that_could_cost_the_quorum_is_rejected() {
     let other = cluster.id(3 - leader - away);
     cluster.stop_member(away).await;
     let members = cluster.member(leader).members();
-    // Longer than a member that is silent counts as one that responds: two election timeouts.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The stopped member still counts as responding, for two election timeouts.
     assert_eq!(members.remove(other).await, Err(Error::UNHEALTHY));
     assert_eq!(cluster.voters(leader).await.len(), 3);
 }

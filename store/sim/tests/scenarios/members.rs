@@ -26,15 +26,27 @@ async fn a_member_does_not_start_with_an_id_that_is_not_committed() {
     let old = leader(&cluster).await;
     wait_for_version(&cluster, version::NEWEST).await;
     let others: Vec<usize> = (0..3).filter(|member| *member != old).collect();
+    let (early, late) = (cluster.add(), cluster.add());
+    let running = cluster.running(old).unwrap();
+    let members = running.member.members();
+    // The leader proposes the addition only after responses to heartbeats. With a long name, the entry is large enough to be delayed.
+    others.iter().for_each(|other| cluster.network.slow_down(id(&cluster, *other), TIMEOUT));
+    let (name, before) = ("early".repeat(100), running.member.status().last_index);
+    let proposed = async {
+        while running.member.status().last_index == before {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        added = call(&running, members.add(&name, vec![peer_url(early)], true)) => panic!("the addition ended: {added:?}"),
+        () = proposed => {}
+    }
+    cluster.network.heal();
     for other in &others {
         cluster.network.cut(id(&cluster, old), id(&cluster, *other));
         cluster.network.cut(id(&cluster, *other), id(&cluster, old));
     }
-    let (early, late) = (cluster.add(), cluster.add());
-    let running = cluster.running(old).unwrap();
-    let members = running.member.members();
-    let addition = call(&running, members.add("early", vec![peer_url(early)], true));
-    assert!(timeout(Duration::from_millis(100), addition).await.is_err(), "the addition was committed");
     let next = async {
         let until = Instant::now() + TIMEOUT;
         let leads = |member: &&usize| cluster.running(**member).is_some_and(|other| other.member.status().is_leader);

@@ -9,7 +9,8 @@ fn check(
     responding: &[(u64, u64)],
     change: MemberChange,
 ) -> Result<Step, Error> {
-    check_with(MemberRules::default(), voters, learners, responding, change)
+    let confirmed: Vec<u64> = responding.iter().map(|(id, _)| *id).collect();
+    check_with(MemberRules::default(), voters, learners, responding, &confirmed, change)
 }
 
 fn check_with(
@@ -17,6 +18,7 @@ fn check_with(
     voters: u64,
     learners: &[(u64, Joined)],
     responding: &[(u64, u64)],
+    confirmed: &[u64],
     change: MemberChange,
 ) -> Result<Step, Error> {
     let node = |id: u64, joined| Node { name: format!("m{id}"), peer_urls: vec![format!("http://m{id}:1")], joined };
@@ -33,7 +35,7 @@ fn check_with(
         last_index: LAST,
         responding: responding.iter().copied().collect(),
     };
-    plan(&change, &view)
+    plan(&change, &view, &confirmed.iter().copied().collect())
 }
 
 fn add(url: &str, promote: bool) -> MemberChange {
@@ -60,7 +62,7 @@ fn a_leader_that_has_removed_itself_changes_no_members() {
         last_index: LAST,
         responding,
     };
-    assert_eq!(plan(&add("http://new:1", true), &view), Err(Error::NOT_LEADER));
+    assert_eq!(plan(&add("http://new:1", true), &view, &BTreeSet::from([2])), Err(Error::NOT_LEADER));
 }
 
 #[test]
@@ -115,9 +117,30 @@ fn a_member_is_removed_only_if_the_others_are_a_quorum_without_it() {
     assert_eq!(check(3, &[], &[(2, LAST)], remove(2)), Err(Error::UNHEALTHY));
     assert_eq!(check(3, &[], &[(2, LAST)], remove(1)), Err(Error::UNHEALTHY));
     assert!(check(3, &[], &[(2, LAST)], remove(3)).is_ok(), "it does not respond");
+    assert_eq!(check(3, &[], &[], remove(3)), Err(Error::UNHEALTHY), "member 2 does not respond either");
     assert!(check(2, &[], &[(2, LAST)], remove(2)).is_ok());
     let learner = check(1, &[(9, joined(5, false))], &[], remove(9));
     assert!(matches!(learner, Ok(Step::Change(ChangeMembers::RemoveNodes(_)))));
+}
+
+/// All members count as responding, but those that are not confirmed may have just stopped.
+#[test]
+fn a_change_waits_until_a_quorum_of_the_new_voters_is_confirmed() {
+    let (learner, responding) = ([(9, joined(5, false))], [(2, LAST), (3, LAST), (9, LAST)]);
+    let step = |confirmed: &[u64], change: &MemberChange| {
+        check_with(MemberRules::default(), 3, &learner, &responding, confirmed, change.clone()).unwrap()
+    };
+    let cases: [(MemberChange, &[u64], &[u64]); 5] = [
+        (MemberChange::Remove { id: 2 }, &[2, 9], &[3]),
+        (MemberChange::Remove { id: 1 }, &[1, 2, 9], &[2, 3]),
+        (add("http://new:1", true), &[2, 9], &[2, 3]),
+        (MemberChange::Promote { id: 9 }, &[2, 3], &[2, 9]),
+        (MemberChange::Promote { id: 9 }, &[9], &[3, 9]),
+    ];
+    for (change, too_few, enough) in cases {
+        assert_eq!(step(too_few, &change), Step::Wait, "{change:?}");
+        assert!(matches!(step(enough, &change), Step::Change(_)), "{change:?}");
+    }
 }
 
 #[test]
@@ -167,7 +190,7 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
         last_index: LAST,
         responding,
     };
-    let step = plan(&MemberChange::Remove { id: 2 }, &view);
+    let step = plan(&MemberChange::Remove { id: 2 }, &view, &BTreeSet::from([2, 4]));
     assert_eq!(step, Ok(Step::LeaveJoint));
 }
 
@@ -175,10 +198,10 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
 fn the_rules_can_allow_more_learners_and_changes_that_risk_the_quorum() {
     let rules = MemberRules { learners_max: 2, is_strict: false };
     let learners = [(8, joined(5, false)), (9, joined(6, false))];
-    assert!(check_with(rules, 1, &learners[..1], &[], add("http://new:1", false)).is_ok());
-    assert_eq!(check_with(rules, 1, &learners, &[], add("http://new:1", false)), Err(Error::TOO_MANY_LEARNERS));
+    assert!(check_with(rules, 1, &learners[..1], &[], &[], add("http://new:1", false)).is_ok());
+    assert_eq!(check_with(rules, 1, &learners, &[], &[], add("http://new:1", false)), Err(Error::TOO_MANY_LEARNERS));
     for change in [add("http://new:1", true), MemberChange::Remove { id: 2 }] {
-        assert!(check_with(rules, 3, &[], &[(2, LAST)], change).is_ok());
+        assert!(check_with(rules, 3, &[], &[(2, LAST)], &[], change).is_ok_and(|step| step != Step::Wait));
     }
-    assert_eq!(check_with(rules, 1, &[], &[], MemberChange::Remove { id: 1 }), Err(Error::NOT_ENOUGH_STARTED));
+    assert_eq!(check_with(rules, 1, &[], &[], &[], MemberChange::Remove { id: 1 }), Err(Error::NOT_ENOUGH_STARTED));
 }

@@ -110,11 +110,13 @@ impl Replica {
     /// Changes the members as the leader.
     async fn change_members_here(&self, change: &MemberChange, deadline: Instant) -> Result<Changed, Error> {
         let _one_at_a_time = timeout_at(deadline, self.changing_members.lock()).await.map_err(|_| Error::TIMEOUT)?;
+        let begun = Instant::now();
         loop {
             if !self.leadership.is_leader() {
                 return Err(Error::NOT_LEADER);
             }
-            let (step, index) = self.view(|view| (plan(change, view), view.membership_index));
+            let confirmed = self.confirmed_since(begun);
+            let (step, index) = self.view(|view| (plan(change, view, &confirmed), view.membership_index));
             match step? {
                 Step::Done => return Ok(Changed { id: change.member(), index }),
                 Step::Transfer => {
@@ -172,6 +174,16 @@ impl Replica {
         let mut metrics = self.raft.metrics();
         let reported = metrics.wait_until(|now| now.membership_config.log_id().map_or(0, |id| id.index) >= index);
         timeout_at(deadline, reported).await.map_err(|_| Error::TIMEOUT)?.map(drop).map_err(|_| Error::STOPPED)
+    }
+
+    /// The members that have acknowledged a heartbeat or entries that this one, the leader, sent after `since`.
+    fn confirmed_since(&self, since: Instant) -> BTreeSet<u64> {
+        let age = since.elapsed();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // openraft records when the acknowledged message was sent, not when the response arrived.
+        let sent = metrics.heartbeat.iter().flatten();
+        sent.filter_map(|(id, at)| ((*at)?.elapsed() < age).then_some(*id)).collect()
     }
 
     /// Reads the cluster as this member, the leader, sees it.
