@@ -28,9 +28,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the response to a move of the leadership waits for the first message of the new leader.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_POLL: Duration = Duration::from_millis(20);
-/// How long a removal waits for responses of the members that remain. A busy one can miss a single request.
-const REMAINING_TIMEOUT: Duration = Duration::from_secs(3);
-const REMAINING_POLL: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -123,11 +120,7 @@ impl Server {
                         "member {member:?} is running: stop it first, or let a new server join before you remove this one"
                     );
                 }
-                // A store alone follows `--strict-reconfig-check`.
-                if self.services.is_some() {
-                    self.wait_for_remaining(found.id).await?;
-                }
-                self.members.remove(found.id).await?;
+                self.members.remove(found.id).await.map_err(explain_removal)?;
             }
             Request::Lead { member } => self.lead(self.find(&member).await?.id).await?,
             Request::Authorities(change) => {
@@ -145,19 +138,6 @@ impl Server {
         }
         let members = members(self.overview.members().await);
         Ok(Reply { members, cluster_version: self.overview.cluster_version(), join, authorities })
-    }
-
-    /// Waits until a majority of the other voters responds. The leader has such a check, too, but it counts a member for two election
-    /// timeouts after its last response, and a removal that has begun cannot be undone.
-    async fn wait_for_remaining(&self, removed: u64) -> Result<()> {
-        let deadline = tokio::time::Instant::now() + REMAINING_TIMEOUT;
-        loop {
-            let checked = check_remaining(&self.overview.members().await, removed);
-            if checked.is_ok() || tokio::time::Instant::now() >= deadline {
-                return checked;
-            }
-            tokio::time::sleep(REMAINING_POLL).await;
-        }
     }
 
     /// Moves the leadership. The old leader reports success, and this member can learn of the new one a moment later.
@@ -198,20 +178,15 @@ fn explain(error: &anyhow::Error) -> String {
     }
 }
 
-/// Fails if the voters that remain after a removal would have no quorum.
-fn check_remaining(members: &[MemberOverview], removed: u64) -> Result<()> {
-    let remaining = members.iter().filter(|member| !member.is_learner && member.id != removed);
-    let (responding, silent): (Vec<&MemberOverview>, Vec<&MemberOverview>) =
-        remaining.partition(|member| member.lag_entries.is_some());
-    // The store rejects the removal of the last voter.
-    if silent.is_empty() || responding.len() > silent.len() {
-        return Ok(());
+/// Adds advice if the store has rejected a removal to keep its quorum.
+fn explain_removal(error: store_client::Error) -> anyhow::Error {
+    if error != store_client::Error::UNHEALTHY {
+        return error.into();
     }
-    let names: Vec<&str> = silent.iter().map(|member| member.name.as_str()).collect();
-    bail!(
-        "the remaining servers would have no quorum: no response from {}. Start them, or remove a lost server before a running \
-         one. If a majority is lost permanently, stop this server and run `raftsman member reset`",
-        names.join(", ")
+    anyhow!(
+        "{error}; the remaining members would have no quorum. Start those that `raftsman member list` shows with \"no response\", \
+         or remove a lost member before a running one. If a majority is lost permanently, stop this server and run \
+         `raftsman member reset`"
     )
 }
 
@@ -234,19 +209,6 @@ pub(crate) fn request(data_dir: &Path, request: &Request) -> Result<Reply> {
 mod tests {
     use super::*;
 
-    /// Voters with the ids 0, 1 and so on. Only the first `responding` of them respond.
-    fn voters(count: u64, responding: u64) -> Vec<MemberOverview> {
-        let member = |id: u64| MemberOverview {
-            id,
-            name: format!("s{id}"),
-            peer_urls: Vec::new(),
-            is_learner: false,
-            is_leader: id == 0,
-            lag_entries: (id < responding).then_some(0),
-        };
-        (0..count).map(member).collect()
-    }
-
     #[test]
     fn a_change_that_timed_out_is_reported_with_advice() {
         let message = explain(&anyhow::Error::from(store_client::Error::TIMEOUT));
@@ -258,16 +220,11 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_removed_only_if_a_majority_of_the_others_responds() {
-        for (count, responding, removed) in [(1, 1, 0), (2, 2, 1), (3, 3, 0), (3, 2, 2), (5, 4, 1), (5, 3, 4)] {
-            check_remaining(&voters(count, responding), removed).unwrap();
-        }
-        for (count, responding, removed) in [(3, 2, 1), (3, 2, 0), (3, 1, 1)] {
-            let error = check_remaining(&voters(count, responding), removed).unwrap_err().to_string();
-            assert!(error.contains("no response from s2."), "{error}");
-        }
-        let mut with_learner = voters(3, 2);
-        with_learner[2].is_learner = true;
-        check_remaining(&with_learner, 1).unwrap();
+    fn a_removal_that_would_cost_the_quorum_is_reported_with_advice() {
+        let message = explain(&explain_removal(store_client::Error::UNHEALTHY));
+        assert!(message.starts_with("etcdserver: unhealthy cluster; "), "{message}");
+        assert!(message.contains("raftsman member list"), "{message}");
+        let message = explain(&explain_removal(store_client::Error::TIMEOUT));
+        assert!(message.contains("may still take effect"), "{message}");
     }
 }
