@@ -63,6 +63,9 @@ impl Gauges {
             (gauge("raftsman_store_paused", "1 while this member is paused because of a full disk."), |replica| {
                 i64::from(replica.is_paused())
             }),
+            (gauge("raftsman_store_disk_stalled", "1 while the disk of this member hangs."), |replica| {
+                i64::from(replica.is_stalled())
+            }),
             // `etcdctl check datascale` reads it.
             (gauge("process_resident_memory_bytes", "Resident memory size in bytes."), |_| resident_bytes()),
         ];

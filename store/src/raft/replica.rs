@@ -26,7 +26,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 use super::bootstrap::Bootstrap;
@@ -42,6 +42,7 @@ use super::read_index::WaitingRead;
 use super::receiver::SnapshotReceiver;
 use super::retention::Retention;
 use super::returning::ReturningClients;
+use super::stall::StallCheck;
 use super::state_machine::Raft;
 use super::types::Node;
 use crate::identity::Identity;
@@ -69,6 +70,7 @@ pub(crate) struct Replica {
     member_rules: crate::config::MemberRules,
     known_committed: KnownCommitted,
     pause: pause::Pause,
+    stall: Arc<StallCheck>,
     raft: Raft,
     state: Arc<State>,
     lessor: Arc<Lessor>,
@@ -151,6 +153,11 @@ impl Replica {
     /// See [`KnownCommitted::rejections`].
     pub(crate) fn rejected_candidates(&self) -> u64 {
         self.known_committed.rejections()
+    }
+
+    /// True while the disk of this member hangs.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stall.is_stalled(Instant::now())
     }
 
     pub(crate) fn leadership(&self) -> Leadership {

@@ -48,7 +48,7 @@ impl StallCheck {
     pub(super) fn check(&self, now: Instant) -> Result<(), Stalled> {
         for (operations, error) in [(&self.writes, Stalled::Write), (&self.applies, Stalled::Apply)] {
             let mut progress = operations.0.lock();
-            if progress.last.is_some_and(|last| now.saturating_duration_since(last) >= self.timeout) {
+            if progress.is_stalled(now, self.timeout) {
                 if !std::mem::replace(&mut progress.is_reported, true) {
                     tracing::error!(
                         %error,
@@ -60,6 +60,17 @@ impl StallCheck {
             }
         }
         Ok(())
+    }
+
+    /// True if [`Self::check`] would fail. Logs nothing.
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+        [&self.writes, &self.applies].iter().any(|operations| operations.0.lock().is_stalled(now, self.timeout))
+    }
+}
+
+impl Progress {
+    fn is_stalled(&self, now: Instant, timeout: Duration) -> bool {
+        self.last.is_some_and(|last| now.saturating_duration_since(last) >= timeout)
     }
 }
 

@@ -1,6 +1,7 @@
 //! A member whose writes of the log do not return.
 
 use crate::bugs::GatedDisk;
+use crate::metrics::{request, value};
 use crate::support::*;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -25,6 +26,15 @@ fn use_gated_disk(config: &mut Config) {
     let disk = Arc::new(GatedDisk { inner: RealDisk::default(), open: GATES[index].subscribe() });
     config.log_environment = Some(store_wal::Environment { disk, ..Default::default() });
     config.disk_stall_timeout = Duration::from_secs(1);
+    config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()];
+}
+
+async fn until_stall_metric(cluster: &Cluster, index: usize, expected: f64) {
+    eventually("the metric shows if the disk hangs", || async {
+        let (_, metrics) = request(cluster.member(index).metrics_addresses()[0], "GET", "/metrics").await;
+        (value(&metrics, "raftsman_store_disk_stalled") == expected).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -39,8 +49,10 @@ async fn a_leader_whose_log_hangs_is_replaced_and_catches_up_later() {
     let store = cluster.client(cluster.leader_besides(old).await);
     let written = eventually("the others accept writes", || async { store.put(put("a", "2")).await.ok() }).await;
     let revision = written.header.unwrap().revision;
+    until_stall_metric(&cluster, old, 1.0).await;
 
     drop(hang);
+    until_stall_metric(&cluster, old, 0.0).await;
     eventually("the old leader has caught up", || async {
         (cluster.member(old).status().revision >= revision).then_some(())
     })

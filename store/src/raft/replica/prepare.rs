@@ -81,6 +81,7 @@ impl PreparedReplica {
         let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
         let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
         let machine = StateMachine::new(Arc::clone(&state), Arc::clone(&lessor), Arc::clone(&checkpoints), log.clone());
+        let stall = Arc::new(StallCheck::new(log.writes(), machine.applies(), config.disk_stall_timeout));
         let network = Network {
             member_id: identity.member_id,
             transport: Arc::clone(&transport),
@@ -89,7 +90,7 @@ impl PreparedReplica {
             known_committed: known_committed.clone(),
             peers: peers.clone(),
             inputs: config.inputs.clone(),
-            stall: Arc::new(StallCheck::new(log.writes(), machine.applies(), config.disk_stall_timeout)),
+            stall: Arc::clone(&stall),
         };
         let settings = settings::settings(config, identity.cluster_id)?;
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
@@ -124,6 +125,7 @@ impl PreparedReplica {
             member_rules: config.member_rules,
             known_committed,
             pause: Pause::default(),
+            stall,
             raft,
             state,
             lessor,
