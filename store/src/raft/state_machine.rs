@@ -187,23 +187,15 @@ impl RaftSnapshotBuilder<TypeConfig> for Flushed {
 #[cfg(test)]
 mod tests {
     use super::super::stall::{StallCheck, Stalled};
+    use super::super::suite::open_state_machine;
     use super::super::types::Entry;
     use super::*;
-    use crate::metrics::Metrics;
     use std::time::{Duration, Instant};
 
     #[test]
     fn an_entry_that_waits_for_the_index_counts_as_a_stall() {
-        let directory = tempfile::tempdir().unwrap();
-        let options = store_wal::Options::new(directory.path().join("wal"));
-        let (log, recovered) = store_wal::Log::open(store_wal::Options { segment_bytes: 64 << 10, ..options }).unwrap();
-        let log = LogStore::new(log, &recovered, store_types::version::NEWEST).unwrap();
-        let commit_seconds = Metrics::new().commit_seconds().clone();
-        let state = State::open(&directory.path().join("state"), Duration::from_secs(600), commit_seconds).unwrap();
-        let state = Arc::new(state);
-        let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
-        let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
-        let machine = StateMachine::new(Arc::clone(&state), lessor, checkpoints, log);
+        let (_directory, _log, machine) = open_state_machine();
+        let state = Arc::clone(&machine.state);
         let stall = StallCheck::new(Operations::default(), machine.applies(), Duration::ZERO);
 
         let index = state.mvcc();

@@ -20,24 +20,29 @@ use crate::state::State;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 
+/// Opens an empty log and a state machine over it, in a new directory.
+pub(super) fn open_state_machine() -> (TempDir, LogStore, StateMachine) {
+    let directory = tempfile::tempdir().unwrap();
+    let options = store_wal::Options::new(directory.path().join("wal"));
+    let (log, recovered) =
+        store_wal::Log::open(store_wal::Options { segment_bytes: SEGMENT_BYTES, ..options }).unwrap();
+    let log = LogStore::new(log, &recovered, store_types::version::NEWEST).unwrap();
+    let commit_seconds = Metrics::new().commit_seconds().clone();
+    let state = State::open(&directory.path().join("state"), Duration::from_secs(600), commit_seconds).unwrap();
+    let state = Arc::new(state);
+    let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
+    let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
+    let machine = StateMachine::new(state, lessor, checkpoints, log.clone());
+    (directory, log, machine)
+}
+
 struct Builder;
 
 type Tests = Suite<TypeConfig, LogStore, StateMachine, Builder, TempDir>;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
-        let directory = tempfile::tempdir().unwrap();
-        let options = store_wal::Options::new(directory.path().join("wal"));
-        let (log, recovered) =
-            store_wal::Log::open(store_wal::Options { segment_bytes: SEGMENT_BYTES, ..options }).unwrap();
-        let log = LogStore::new(log, &recovered, store_types::version::NEWEST).unwrap();
-        let commit_seconds = Metrics::new().commit_seconds().clone();
-        let state = State::open(&directory.path().join("state"), Duration::from_secs(600), commit_seconds).unwrap();
-        let state = Arc::new(state);
-        let lessor = Arc::new(Lessor::new(Arc::clone(&state)));
-        let checkpoints = Arc::new(Checkpoints::new(Arc::clone(&state), log.clone()));
-        let machine = StateMachine::new(state, lessor, checkpoints, log.clone());
-        Ok((directory, log, machine))
+        Ok(open_state_machine())
     }
 }
 
