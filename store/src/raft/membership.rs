@@ -88,6 +88,8 @@ pub(super) struct View<'a> {
     pub(super) membership_index: u64,
     /// True if that entry is committed.
     pub(super) is_committed: bool,
+    /// True until the leader has committed an entry of its term. Before that, the first responses of a quorum may be missing.
+    pub(super) is_new_leader: bool,
     /// Last entry of the leader's log.
     pub(super) last_index: u64,
     /// Other members that respond, with the last entry that each has.
@@ -261,7 +263,7 @@ fn change_with_quorum(
     let needed = quorum(voters.len());
     let responding = voters.iter().copied().filter(|id| view.responds(*id));
     if responding.clone().count() < needed {
-        return Err(Error::UNHEALTHY);
+        return if view.is_new_leader { Ok(Step::Wait) } else { Err(Error::UNHEALTHY) };
     }
     if responding.filter(|id| *id == view.own || confirmed.contains(id)).count() < needed {
         return Ok(Step::Wait);

@@ -32,6 +32,7 @@ fn check_with(
         membership: &membership,
         membership_index: 5,
         is_committed: true,
+        is_new_leader: false,
         last_index: LAST,
         responding: responding.iter().copied().collect(),
     };
@@ -59,6 +60,7 @@ fn a_leader_that_has_removed_itself_changes_no_members() {
         membership,
         membership_index: 5,
         is_committed: true,
+        is_new_leader: false,
         last_index: LAST,
         responding,
     };
@@ -143,6 +145,24 @@ fn a_change_waits_until_a_quorum_of_the_new_voters_is_confirmed() {
     }
 }
 
+/// Member 3 was the leader and is lost. Its removal arrives during the election.
+#[test]
+fn a_new_leader_waits_for_the_first_responses_before_it_rejects_a_removal() {
+    let membership = &Membership::new_with_defaults(vec![(1..=3).collect()], 1..=3);
+    let view = View {
+        cluster_id: 7,
+        rules: MemberRules::default(),
+        own: 1,
+        membership,
+        membership_index: 5,
+        is_committed: true,
+        is_new_leader: true,
+        last_index: LAST,
+        responding: BTreeMap::new(),
+    };
+    assert_eq!(plan(&MemberChange::Remove { id: 3 }, &view, &BTreeSet::new()), Ok(Step::Wait));
+}
+
 #[test]
 fn a_learner_is_promoted_when_it_has_caught_up() {
     let (learner, promote) = ([(9, joined(5, false))], |id| MemberChange::Promote { id });
@@ -187,6 +207,7 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
         membership,
         membership_index: 5,
         is_committed: true,
+        is_new_leader: false,
         last_index: LAST,
         responding,
     };

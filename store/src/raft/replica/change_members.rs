@@ -200,6 +200,7 @@ impl Replica {
             membership: metrics.membership_config.membership(),
             membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),
             is_committed: metrics.committed_membership_config.log_id() == metrics.membership_config.log_id(),
+            is_new_leader: metrics.local_committed.is_none_or(|id| id.leader_id.term < metrics.current_term),
             last_index: metrics.last_log_index.unwrap_or(0),
             responding: positions.filter_map(|(id, matched)| Some((*id, (*matched)?.index))).collect(),
         })
