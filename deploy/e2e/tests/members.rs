@@ -198,7 +198,10 @@ async fn a_lost_server_is_replaced_and_the_last_one_goes_on_alone() -> Result<()
     servers.until_ready(replacement).await?;
     create(&Api::namespaced(servers.client(replacement).await?, "default"), "kept").await?;
 
-    for index in [0, 1, replacement] {
+    servers.kill(replacement)?;
+    let rejected = servers.run(replacement, &["member", "reset"]).map_err(|error| format!("{error:#}"));
+    ensure!(rejected.as_ref().is_err_and(|error| error.contains("still have a quorum")), "{rejected:?}");
+    for index in [0, 1] {
         servers.kill(index)?;
     }
     servers.run(replacement, &["member", "reset"])?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod socket;
 
+use crate::pki::Pki;
 use crate::server::authorities::Progress;
 use crate::version::Output;
 use anyhow::{Context, Result, bail};
@@ -9,6 +10,7 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use store::backup::Quorum;
 
 /// Flags of `raftsman member`.
 #[derive(Args)]
@@ -64,7 +66,11 @@ enum Command {
         ttl: String,
     },
     /// Emergency: make this stopped server the only member, if the others are lost. Writes that only they have are lost, too
-    Reset,
+    Reset {
+        /// Do not check that the others have lost their quorum. If they have one, they continue as a second cluster
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 /// A request to the server. The response is one [`Reply`] or an error.
@@ -146,7 +152,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             let removal = Request::Remove { member: member.clone(), only_if_lost: true };
             vec![removal, invite(ttl)?]
         }
-        Command::Reset => return arguments.common.reset(),
+        Command::Reset { force } => return arguments.common.reset(*force),
     };
     arguments.common.send(&requests)
 }
@@ -175,12 +181,16 @@ impl Common {
 
 impl Common {
     /// Works on the files of a stopped server or store.
-    fn reset(&self) -> Result<()> {
+    fn reset(&self, force: bool) -> Result<()> {
         let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         crate::restore::finish(&data_dir)?;
         let nested = data_dir.join("store");
-        let store_dir = if nested.is_dir() { nested } else { data_dir };
-        let survivor = crate::runtimes::one()?.block_on(store::backup::keep_one_member(&store_dir))?;
+        let store_dir = if nested.is_dir() { nested } else { data_dir.clone() };
+        let runtime = crate::runtimes::one()?;
+        if !force {
+            runtime.block_on(check_quorum_is_lost(&data_dir, &store_dir))?;
+        }
+        let survivor = runtime.block_on(store::backup::keep_one_member(&store_dir))?;
         match self.output {
             Output::Json => println!(
                 "{:#}",
@@ -203,6 +213,28 @@ impl Common {
             }
         }
         Ok(())
+    }
+}
+
+/// Fails if the other members would continue as a second cluster after a reset.
+async fn check_quorum_is_lost(data_dir: &Path, store_dir: &Path) -> Result<()> {
+    // A store alone has no such folder: its certificates are named by flags.
+    let pki = Pki::open(&data_dir.join("pki")).ok();
+    let is_complete =
+        |tls: &store::Tls| tls.cert_file.is_file() && tls.key_file.is_file() && tls.trusted_ca_file.is_file();
+    let tls = |name: &str| pki.as_ref().map(|pki| pki.peer_tls(name)).filter(is_complete);
+    match store::backup::find_quorum(store_dir, tls).await? {
+        Quorum::NotReached => Ok(()),
+        Quorum::Reached(names) => bail!(
+            "the other members still have a quorum ({} responded), so a reset would give two clusters. Start this server again, or \
+             run `raftsman member replace` on another one. To split the cluster on purpose, add --force",
+            names.join(", ")
+        ),
+        Quorum::Unknown => bail!(
+            "cannot check that the other members have lost their quorum: {} has no usable certificate to call them. Make sure that \
+             they are stopped, and add --force",
+            data_dir.display()
+        ),
     }
 }
 
@@ -297,6 +329,47 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
         let common = Common { data_dir: Some(data_dir.to_owned()), output: Output::Json };
         let arguments = Arguments { command: Command::Promote { member: member.to_owned() }, common };
         tokio::task::spawn_blocking(move || run(&arguments)).await.unwrap().map_err(|error| error.to_string())
+    }
+
+    async fn reset(data_dir: PathBuf, force: bool) -> Result<(), String> {
+        let common = Common { data_dir: Some(data_dir), output: Output::Json };
+        let arguments = Arguments { command: Command::Reset { force }, common };
+        tokio::task::spawn_blocking(move || run(&arguments)).await.unwrap().map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_reset_needs_force_while_the_others_have_a_quorum() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        // No other test takes ports of this address.
+        let listeners = ["a", "b", "c"].map(|name| (name, std::net::TcpListener::bind("127.0.0.78:0").unwrap()));
+        let peers = listeners.map(|(name, free)| (name.to_owned(), format!("http://{}", free.local_addr().unwrap())));
+        let (supervisor, mut members) = (daemon::Supervisor::new(), Vec::new());
+        for (name, url) in &peers {
+            let config = store::Config {
+                name: name.clone(),
+                listen_peer_urls: vec![url.clone()],
+                initial_cluster: peers.to_vec(),
+                segment_bytes: 1 << 20,
+                ..store::Config::single(path(name))
+            };
+            members.push(store::start(config, &supervisor).await.unwrap());
+        }
+        let formed = async {
+            let mut polls = tokio::time::interval(Duration::from_millis(20));
+            while members.iter().any(|member| member.status().applied_index == 0) {
+                polls.tick().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), formed).await.expect("the members form a cluster");
+
+        members[0].shut_down().await;
+        let error = reset(path("a"), false).await.unwrap_err();
+        assert!(error.contains("still have a quorum") && error.contains("--force"), "{error}");
+        reset(path("a"), true).await.unwrap();
+        members[1].shut_down().await;
+        assert_eq!(reset(path("b"), false).await, Ok(()), "one of three members is no quorum");
+        members[2].shut_down().await;
     }
 
     // proves: DI-14

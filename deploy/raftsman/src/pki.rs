@@ -178,6 +178,16 @@ impl Pki {
         self.dir.join(ENCRYPTION_FILE)
     }
 
+    /// The files with which a server's member of the store connects to the other members.
+    pub(crate) fn peer_tls(&self, server: &str) -> store::Tls {
+        store::Tls {
+            cert_file: self.certificate_file(&format!("{server}.store")),
+            key_file: self.key_file(&format!("{server}.store")),
+            trusted_ca_file: self.certificate_file("store-ca"),
+            ..store::Tls::default()
+        }
+    }
+
     /// File of the certificate called `name`.
     pub(crate) fn certificate_file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.crt"))

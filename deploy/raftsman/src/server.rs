@@ -247,19 +247,13 @@ fn save_settings(config: &Config) -> Result<()> {
 }
 
 fn store_config(config: &Config, pki: &Pki) -> store::Config {
-    let tls = store::Tls {
-        cert_file: pki.certificate_file(&format!("{}.store", config.name)),
-        key_file: pki.key_file(&format!("{}.store", config.name)),
-        trusted_ca_file: pki.certificate_file("store-ca"),
-        ..store::Tls::default()
-    };
     store::Config {
         name: config.name.clone(),
         initial_cluster: config.initial_cluster.clone(),
         joins_existing_cluster: config.has_joined,
         listen_peer_urls: config.listen_peer_urls.clone(),
         // Others may join later.
-        peer_tls: Some(tls),
+        peer_tls: Some(pki.peer_tls(&config.name)),
         disk_limits: store::DiskLimits::SERVER,
         has_slow_writers: true,
         supported_version: config.max_cluster_version,

@@ -73,7 +73,7 @@ pub(crate) struct Arguments {
     /// `new`, or `existing` for a member that was added to a running cluster
     #[arg(long, default_value = "new")]
     initial_cluster_state: String,
-    /// Make this member the only one of a new cluster, as `raftsman member reset` does
+    /// Make this member the only one of a new cluster, as `raftsman member reset --force` does
     #[arg(long)]
     force_new_cluster: bool,
     /// Maximum number of learners

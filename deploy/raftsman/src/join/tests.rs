@@ -40,12 +40,7 @@ pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member
     let pki = Pki::create(&data_dir.join("pki")).unwrap();
     pki.ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
     let supervisor = daemon::Supervisor::new();
-    let tls = store::Tls {
-        cert_file: pki.certificate_file("default.store"),
-        key_file: pki.key_file("default.store"),
-        trusted_ca_file: pki.certificate_file("store-ca"),
-        ..store::Tls::default()
-    };
+    let tls = pki.peer_tls("default");
     let store = store::Config { peer_tls: Some(tls), ..store::Config::single(data_dir.join("store")) };
     let member = store::start(store, &supervisor).await.unwrap();
     (Admission::new(&config, &pki, member.members(), &supervisor), member, supervisor)
