@@ -46,6 +46,14 @@ impl Members {
         self.replica.reconnect();
     }
 
+    /// Waits until a quorum confirms the leader, as a linearizable read does.
+    ///
+    /// # Errors
+    /// "request timed out" if there is no quorum.
+    pub async fn confirm_quorum(&self) -> Result<()> {
+        self.replica.linearize().await
+    }
+
     /// Name and peer URLs of all members.
     pub fn peer_urls(&self) -> Vec<(String, Vec<String>)> {
         self.replica.members().into_iter().map(|(_, node, _)| (node.name, node.peer_urls)).collect()

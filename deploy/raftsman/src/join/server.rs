@@ -111,9 +111,16 @@ impl Admission {
     /// Creates a token, and opens the port if it is closed. Returns the URL for `--join` and the token.
     ///
     /// # Errors
-    /// There are too many valid tokens, or the port cannot be opened.
+    /// The cluster has no quorum, there are too many valid tokens, or the port cannot be opened.
     pub(crate) async fn invite(self: &Arc<Self>, ttl: Duration) -> Result<(String, Token)> {
         ensure!(ttl <= TTL_MAX, "a token is valid for at most {} h", TTL_MAX.as_secs() / 3600);
+        if let Err(error) = self.members.confirm_quorum().await {
+            bail!(
+                "no server can join, because no quorum responded ({error}). Start the other servers, and run `raftsman member add` \
+                 when `raftsman member list` shows a leader. If a majority is lost permanently, stop this server and run \
+                 `raftsman member reset`"
+            );
+        }
         let ca = CertificateDer::from_pem_slice(self.pki.signer("ca")?.certificate.as_bytes())?;
         let token = Token { secret: rand::random(), ca_hash: hash(&ca) };
         let mut invitations = self.invitations.lock().await;

@@ -150,3 +150,23 @@ async fn a_removed_server_gets_no_keys_in_the_name_of_its_replacement() {
     join(&path("retry"), &url, &new.to_string(), "b").await.unwrap();
     member.shut_down().await;
 }
+
+#[tokio::test]
+async fn no_token_is_created_without_a_quorum() {
+    let folder = tempfile::tempdir().unwrap();
+    let config = settings(folder.path(), &format!("join-port = {}", free_port())).resolve().unwrap();
+    let (pki, supervisor) = (Pki::create(&folder.path().join("pki")).unwrap(), daemon::Supervisor::new());
+    let one_of_two = store::Config {
+        initial_cluster: crate::config::parse_cluster("default=http://127.0.0.1:1,b=http://127.0.0.1:2").unwrap(),
+        listen_peer_urls: vec!["http://127.0.0.1:0".to_owned()],
+        ..store::Config::single(folder.path().join("store"))
+    };
+    let member = store::start(one_of_two, &supervisor).await.unwrap();
+    let admission = Admission::new(&config, &pki, member.members(), &supervisor);
+    // Skips the wait for a leader.
+    tokio::time::pause();
+    let error = admission.invite(Duration::from_secs(60)).await.unwrap_err();
+    tokio::time::resume();
+    assert!(error.to_string().contains("no quorum"), "{error:#}");
+    member.shut_down().await;
+}
