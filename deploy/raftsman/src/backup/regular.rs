@@ -28,6 +28,9 @@ const BYTES_PER_SECOND_MAX: u64 = 32 << 20;
 /// the store rejects writes (`store::config`).
 const RESERVE_BYTES: RangeInclusive<u64> = 1 << 30..=2 << 30;
 const EXTENSION: &str = "backup";
+/// Labels that take the place of the time in the names of failed backups.
+const UNCONFIRMED: &str = "unconfirmed";
+const MISSING_KEYS: &str = "missing-keys";
 /// Times in names of files; they sort like the times.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
@@ -127,8 +130,8 @@ impl Files {
     /// Writes a new backup and removes the oldest ones. Returns the time in its name.
     ///
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
-    /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. So is a backup that
-    /// lacks keys: older ones may have their only copies.
+    /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. A backup that lacks keys
+    /// is a failure, too, because older ones may have their only copies. It has a name of its own, so it replaces none that has keys.
     async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
@@ -144,26 +147,30 @@ impl Files {
             Ok(target.paced(BYTES_PER_SECOND_MAX))
         };
         let (target, saved) = backups.save(attached, open).await?;
-        if !saved.manifest.is_complete || has_keys.is_err() {
-            let file = self.unconfirmed();
-            tokio::task::spawn_blocking(move || target.commit_as(file)).await??;
-            has_keys?;
-            bail!("no quorum confirmed {}: the newest writes may be missing", self.unconfirmed().display());
+        if let Err(error) = has_keys {
+            self.blocking(move |files| target.commit_as(files.failed(MISSING_KEYS))).await??;
+            bail!("{}: {error}", self.failed(MISSING_KEYS).display());
+        }
+        if !saved.manifest.is_complete {
+            self.blocking(move |files| target.commit_as(files.failed(UNCONFIRMED))).await??;
+            bail!("no quorum confirmed {}: the newest writes may be missing", self.failed(UNCONFIRMED).display());
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
         let count = settings.count;
         self.blocking(move |files| files.keep_newest(count, Timestamp::now())).await??;
-        self.blocking(|files| files.remove_unconfirmed()).await??;
+        for label in [UNCONFIRMED, MISSING_KEYS] {
+            self.blocking(move |files| files.remove_failed(label)).await??;
+        }
         Ok(time)
     }
 
-    fn unconfirmed(&self) -> PathBuf {
-        self.dir.join(format!("{}-unconfirmed.{EXTENSION}", self.server))
+    fn failed(&self, label: &str) -> PathBuf {
+        self.dir.join(format!("{}-{label}.{EXTENSION}", self.server))
     }
 
-    fn remove_unconfirmed(&self) -> Result<()> {
-        let path = self.unconfirmed();
+    fn remove_failed(&self, label: &str) -> Result<()> {
+        let path = self.failed(label);
         match fs::remove_file(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             removed => removed.with_context(|| format!("cannot remove {}", path.display())),
@@ -307,7 +314,12 @@ mod tests {
         let error = files.add(&settings, folder.path(), &member.backups()).await.unwrap_err();
         assert!(error.to_string().contains("pki/ca.crt"), "{error:#}");
         assert_eq!(files.list().unwrap(), complete);
-        assert!(files.unconfirmed().is_file());
+        let without_keys = settings.dir.join("a-missing-keys.backup");
+        assert!(without_keys.is_file() && !files.failed(UNCONFIRMED).exists());
+
+        crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
+        files.add(&settings, folder.path(), &member.backups()).await.unwrap();
+        assert!(!without_keys.exists());
         member.shut_down().await;
     }
 
