@@ -45,6 +45,23 @@ pub fn flush() {
     queue::flush();
 }
 
+/// Writes the last line of a failed process to standard error, wherever the logs go. Waits at most 2 s, because it can be a full pipe.
+pub fn print_before_exit(line: &str) {
+    // A failed write cannot be reported anywhere.
+    let write = |text: &str| drop(std::io::stderr().write_all(text.as_bytes()));
+    let (done, written) = std::sync::mpsc::sync_channel::<()>(1);
+    let text = format!("{line}\n");
+    let writer = std::thread::Builder::new().spawn(move || {
+        write(&text);
+        drop(done);
+    });
+    match writer {
+        Ok(_) => _ = written.recv_timeout(queue::FLUSH_TIMEOUT),
+        // The limit of threads may be the error to report.
+        Err(_) => write(&format!("{line}\n")),
+    }
+}
+
 fn install_queue(format: Format, default_filter: &str, outputs: Vec<impl Write + Send + 'static>) {
     if install(format, default_filter, BoxMakeWriter::new(queue::Sender::default())) {
         let thread = std::thread::Builder::new().name("logs".into());

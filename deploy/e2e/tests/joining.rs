@@ -7,7 +7,10 @@ use k8s_openapi::api::authentication::v1::TokenReview;
 use kube::Api;
 use kube::api::PostParams;
 use serde_json::json;
+use std::io::Write;
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -106,6 +109,22 @@ async fn commands_for_new_machines_have_the_token_in_the_environment() -> Result
         let printed = String::from_utf8(raftsman(arguments, &data_dir)?.output()?.stdout)?;
         assert!(printed.contains("RAFTSMAN_TOKEN=") && !printed.contains("--token"), "{printed}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_failed_command_exits_although_standard_error_is_blocked() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (mut full, _unread) = UnixStream::pair()?;
+    full.set_nonblocking(true)?;
+    while full.write_all(b"x").is_ok() {}
+    full.set_nonblocking(false)?;
+    // It fails because no server is running.
+    let mut command = raftsman("member add", &folder.path().join("data"))?;
+    command.stderr(OwnedFd::from(full));
+    let exit = tokio::task::spawn_blocking(move || command.status());
+    let status = tokio::time::timeout(STEP_TIMEOUT, exit).await.context("the command does not exit")???;
+    assert_eq!(status.code(), Some(1));
     Ok(())
 }
 

@@ -97,7 +97,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {}", message(&error));
+            daemon::logs::print_before_exit(&format!("error: {}", message(&error)));
             ExitCode::FAILURE
         }
     }

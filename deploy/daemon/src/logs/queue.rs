@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::MakeWriter;
 /// Maximum size of the waiting lines. Beyond it the oldest are dropped, because the last ones explain a crash. Lines that the writing
 /// thread has taken from the queue do not count.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 static QUEUE: Mutex<Queue> =
     Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0, pushed: 0, finished: 0, is_blocked: false });
