@@ -231,7 +231,7 @@ async fn start_api(
     let api_config = api_config(config, pki, certificates.material(), store, keys.encryption())?;
     let api = api::server::start(api_config, &stages.api).await?;
     // Backups find the encryption keys through this file, so it changes when the API server begins to write with them.
-    save_settings(config)?;
+    save_settings(config, keys.has_file())?;
     reencrypt::serve(&config.data_dir, keys, api.clone(), &stages.api);
     write_kubeconfig(config, pki, &api)?;
     Ok(api)
@@ -239,11 +239,13 @@ async fn start_api(
 
 /// Writes `settings.toml` unless it exists. A restore recognizes the backup of a server by this file.
 fn save_first_settings(config: &Config) -> Result<()> {
-    if config.data_dir.join(backup::SETTINGS_FILE).exists() { Ok(()) } else { save_settings(config) }
+    if config.data_dir.join(backup::SETTINGS_FILE).exists() { Ok(()) } else { save_settings(config, false) }
 }
 
-fn save_settings(config: &Config) -> Result<()> {
-    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())
+fn save_settings(config: &Config, has_encryption_keys: bool) -> Result<()> {
+    let note = if has_encryption_keys { backup::attached::ENCRYPTION_NOTE } else { "" };
+    let text = format!("{note}{}", config.settings_toml);
+    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), text.as_bytes())
 }
 
 fn store_config(config: &Config, pki: &Pki) -> store::Config {

@@ -6,6 +6,9 @@ use anyhow::{Context, Result, bail};
 use std::path::{Component, Path, PathBuf};
 use store::backup::AttachedFile;
 
+/// First line of `settings.toml` if the server has loaded encryption keys, for which it needs no flag. It is a comment, because the file
+/// is also a configuration file, in which earlier releases reject unknown keys.
+pub(crate) const ENCRYPTION_NOTE: &str = "# Backups of this server need its encryption keys.\n";
 /// The folder of keys.
 const PKI: &str = "pki";
 /// Files in that folder without which a restored server starts with new CAs, or not at all. The keys of CAs may be kept elsewhere.
@@ -16,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILES_MAX: usize = 10_000;
 
 /// Reads a server's keys, certificates and settings. A store alone has none.
-pub(super) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
+pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
     let mut names = Vec::new();
     if data_dir.join(SETTINGS_FILE).is_file() {
         names.push(SETTINGS_FILE.to_owned());
@@ -49,10 +52,11 @@ pub(super) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
 }
 
 /// Fails if these are the files of a server, and one that a restore needs is missing, empty or truncated.
-pub(super) fn check(files: &[AttachedFile]) -> Result<()> {
+pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
     let Some(settings) = files.iter().find(|file| file.name == SETTINGS_FILE) else { return Ok(()) };
+    let has_note = settings.content.starts_with(ENCRYPTION_NOTE.as_bytes());
     let settings: toml::Table = String::from_utf8_lossy(&settings.content).parse().unwrap_or_default();
-    let is_encrypted = settings.get("secrets-encryption").and_then(toml::Value::as_bool) == Some(true);
+    let is_encrypted = has_note || settings.get("secrets-encryption").and_then(toml::Value::as_bool) == Some(true);
     // Other certificates can be signed again, and a server starts with damaged ones that it does not use.
     let is_needed = |name: &str| name.ends_with(".key") || name.ends_with("/ca.crt") || name.ends_with("-ca.crt");
     let is_damaged = |file: &&AttachedFile| {

@@ -59,6 +59,10 @@ impl Keys {
         Ok(keys)
     }
 
+    pub(super) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
     pub(super) fn encryption(&self) -> Arc<Encryption> {
         Arc::clone(&self.encryption)
     }
@@ -178,6 +182,7 @@ fn generate() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backup::attached;
     use crate::config::Settings;
     use crate::server::tests::config;
     use crate::server::{ControlPlane, Stages, clients, start_control_plane};
@@ -257,6 +262,22 @@ mod tests {
         assert!(secrets.get("a").await.is_ok());
         assert!(has_encrypted_secrets(&*member.client()).await.unwrap());
         stages.shut_down(&api, &member).await.unwrap();
+    }
+
+    /// Servers that have joined or were restored use the file without `--secrets-encryption`.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn backups_need_the_keys_that_a_server_uses_without_the_flag() {
+        let folder = tempfile::tempdir().unwrap();
+        let (config, stages) = (config(folder.path()), Stages::default());
+        let file = Pki::create(&folder.path().join("pki")).unwrap().encryption_file();
+        files::write_private(&file, generate().as_bytes()).unwrap();
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        let checked = || attached::check(&attached::collect(folder.path()).unwrap());
+        checked().unwrap();
+        std::fs::remove_file(&file).unwrap();
+        let error = checked().unwrap_err().to_string();
+        assert!(error.contains("pki/encryption.yaml"), "{error}");
     }
 
     #[tokio::test]
