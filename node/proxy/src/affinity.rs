@@ -1,11 +1,12 @@
-//! Limits session affinity per namespace. Pure.
+//! Limits session affinity per namespace.
 //!
 //! Each backend of a route has a set of clients. In iptables, it is a list of the module `recent`; the time to load these is quadratic
 //! in their number, and the changes of all Services wait for it. In nftables, it is a part of a shared set, and needs two rules.
 
 use crate::Mode;
 use crate::route::Route;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 /// Twice the sets that one Service can have.
 pub(crate) const SETS_PER_NAMESPACE_MAX: usize = 8000;
@@ -13,8 +14,12 @@ pub(crate) const SETS_PER_NAMESPACE_MAX: usize = 8000;
 pub(crate) const SHARED_SETS: u8 = 16;
 
 /// The index of the shared set for a namespace. A namespace that fills its set does not affect those with another one.
+///
+/// The hash has a random key, so that a tenant cannot compute a name with the set of another namespace. The key need not outlast the
+/// process, because a start empties the sets.
 pub(crate) fn shared_set(namespace: &str) -> u8 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(namespace) as u8 % SHARED_SETS
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    HASHER.hash_one(namespace) as u8 % SHARED_SETS
 }
 
 /// The maximum number of sets of a route: one for each backend that nftables or iptables selects.
@@ -24,5 +29,17 @@ pub(crate) fn sets(route: &Route, mode: Mode) -> usize {
         Mode::Nftables | Mode::Iptables => route.all_backends().count(),
         Mode::Ipvs if route.external.is_some() => route.backends.len(),
         _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::hash::{BuildHasherDefault, DefaultHasher};
+
+    #[test]
+    fn the_shared_set_of_a_namespace_cannot_be_computed_without_the_key() {
+        let guess = |name: &str| BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as u8 % SHARED_SETS;
+        assert!((0..100).map(|number| format!("team-{number}")).any(|name| shared_set(&name) != guess(&name)));
     }
 }
