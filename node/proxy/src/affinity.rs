@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 /// Twice the sets that one Service can have.
 pub(crate) const SETS_PER_NAMESPACE_MAX: usize = 8000;
-/// Number of sets in which nftables records the clients of all Services of an IP family.
+/// Number of sets in which the sockets record the clients of all Services. nftables has as many for each IP family.
 pub(crate) const SHARED_SETS: u8 = 16;
 
 /// The index of the shared set for a namespace. A namespace that fills its set does not affect those with another one.

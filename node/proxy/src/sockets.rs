@@ -1,6 +1,7 @@
 //! Serves frontends with sockets of this process: all in the mode `userspace`, otherwise those that the kernel cannot serve.
 
 mod balancer;
+mod clients;
 mod tcp;
 mod udp;
 
@@ -8,6 +9,7 @@ use crate::route::{Frontend, Protocol, Route};
 use crate::table::RouteChange;
 use crate::{Options, host};
 use balancer::Balancer;
+use clients::SharedSets;
 use daemon::Supervisor;
 use ipnet::IpNet;
 use node_sockets::{Quota, spawn};
@@ -31,6 +33,7 @@ pub(crate) struct Sockets {
     waiting: BTreeMap<Frontend, Arc<Route>>,
     /// The networks of clients inside the cluster.
     internal: Arc<[IpNet]>,
+    clients: Arc<SharedSets>,
     tcp_quota: Quota,
     /// Separate, because datagrams with forged senders could otherwise close TCP connections.
     udp_quota: Quota,
@@ -56,6 +59,7 @@ impl Sockets {
             tcp_quota: flow_quota(options, Arc::clone(&internal)),
             udp_quota: flow_quota(options, Arc::clone(&internal)),
             internal,
+            clients: Arc::default(),
             supervisor: supervisor.clone(),
         }
     }
@@ -81,7 +85,8 @@ impl Sockets {
                 self.waiting.insert(frontend, route);
             }
             (Some(route), None) => {
-                let balancer = Mutex::new(Balancer::new(route, Arc::clone(&self.internal)));
+                let (internal, clients) = (Arc::clone(&self.internal), Arc::clone(&self.clients));
+                let balancer = Mutex::new(Balancer::new(frontend, route, internal, clients));
                 let quota = if frontend.protocol == Protocol::Udp { &self.udp_quota } else { &self.tcp_quota };
                 let (quota, supervisor) = (quota.clone(), self.supervisor.child());
                 let listener = Arc::new(Listener { address, balancer, quota, supervisor: supervisor.clone() });
@@ -113,7 +118,33 @@ fn flow_quota(options: &Options, internal: Arc<[IpNet]>) -> Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::Origin;
+    use crate::route::{Backend, Origin};
+    use std::time::{Duration, Instant};
+
+    #[tokio::test]
+    async fn frontends_share_a_limited_set_of_clients_with_affinity() {
+        let mut sockets = Sockets::new(&Options::default(), &Supervisor::new());
+        let [first, second, in_other_set] = [(1_u16, 0_u8), (2, 0), (3, 1)].map(|(port, affinity_set)| {
+            // SCTP opens no socket.
+            let frontend = Frontend { address: ([127, 0, 0, 1], port).into(), protocol: Protocol::Sctp };
+            let backend = |host: u8| Backend { address: ([10, 0, 0, host], 8080).into(), may_be_local: false };
+            let backends = vec![backend(1), backend(2)];
+            let route = Route { backends, affinity_seconds: Some(60), affinity_set, ..Route::default() };
+            sockets.apply(RouteChange { frontend, old: None, new: Some(Arc::new(route)) });
+            Arc::clone(&sockets.listeners[&frontend].0)
+        });
+        let start = Instant::now();
+        let has_affinity = |listener: &Arc<Listener>, client: u32, seconds: u64| {
+            let (client, now) = (IpAddr::from(client.to_be_bytes()), start + Duration::from_secs(seconds));
+            let [one, other] = [(); 2].map(|()| listener.balancer.lock().select(client, now));
+            one == other
+        };
+        let limit = u32::try_from(clients::CLIENTS_PER_SET_MAX).unwrap();
+        assert!((0..limit).all(|client| has_affinity(&first, client, 0)));
+        assert!(!has_affinity(&second, 0, 0), "the set is full");
+        assert!(has_affinity(&first, 0, 0) && has_affinity(&in_other_set, 0, 0));
+        assert!(has_affinity(&second, 0, 60), "the entries have expired");
+    }
 
     #[tokio::test]
     async fn udp_flows_do_not_compete_with_tcp_connections() {

@@ -1,26 +1,23 @@
 //! Selects the backend for a client of a socket, in turn or by its affinity. Pure.
 
-use crate::route::{Backend, Route};
+use super::clients::SharedSets;
+use crate::route::{Backend, Frontend, Route};
 use ipnet::IpNet;
-use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of clients of a frontend whose backend is remembered. Further ones have no affinity.
-const CLIENTS_MAX: usize = 4096;
-
 pub(super) struct Balancer {
+    frontend: Frontend,
     pub(super) route: Arc<Route>,
     internal: Arc<[IpNet]>,
     turn: usize,
-    /// The backend of each client, and the end of its affinity.
-    affinities: HashMap<IpAddr, (SocketAddr, Instant)>,
+    clients: Arc<SharedSets>,
 }
 
 impl Balancer {
-    pub(super) fn new(route: Arc<Route>, internal: Arc<[IpNet]>) -> Self {
-        Self { route, internal, turn: 0, affinities: HashMap::new() }
+    pub(super) fn new(frontend: Frontend, route: Arc<Route>, internal: Arc<[IpNet]>, clients: Arc<SharedSets>) -> Self {
+        Self { frontend, route, internal, turn: 0, clients }
     }
 
     /// Returns `None` if the client is not allowed, or there is no backend for it.
@@ -29,15 +26,10 @@ impl Balancer {
         let backends = self.backends(client);
         let next = backends[self.turn.checked_rem(backends.len())?].address;
         let Some(seconds) = self.route.affinity_seconds else { return Some(next) };
-        let known =
-            self.affinities.remove(&client).filter(|(backend, end)| now < *end && self.allows(client, *backend));
-        let backend = known.map_or(next, |(backend, _)| backend);
-        if self.affinities.len() >= CLIENTS_MAX {
-            self.affinities.retain(|_, (_, end)| now < *end);
-        }
-        if self.affinities.len() < CLIENTS_MAX {
-            self.affinities.insert(client, (backend, now + Duration::from_secs(seconds.into())));
-        }
+        let key = (self.frontend, client);
+        let mut set = self.clients[usize::from(self.route.affinity_set)].lock();
+        let backend = set.take(key, now).filter(|backend| self.allows(client, *backend)).unwrap_or(next);
+        set.record(key, backend, Duration::from_secs(seconds.into()), now);
         Some(backend)
     }
 
