@@ -55,6 +55,16 @@ impl<const MAX: usize> Budget<MAX> {
         }
         (held, admitted)
     }
+
+    /// The namespaces with the number of units that their objects have.
+    pub fn totals(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.0.iter().map(|(name, namespace)| (name.as_str(), namespace.total))
+    }
+
+    /// The objects of a namespace that have units.
+    pub fn holders(&self, namespace: &str) -> impl Iterator<Item = &Key> {
+        self.0.get(namespace).into_iter().flat_map(|found| found.granted.keys())
+    }
 }
 
 #[cfg(test)]

@@ -60,6 +60,8 @@ pub(crate) struct Proxy {
     pub(crate) table: Table,
     cost: Budget<{ cost::NAMESPACE_MAX }>,
     affinity: Budget<{ affinity::SETS_PER_NAMESPACE_MAX }>,
+    /// The namespaces that are [`affinity::beyond_node_limit`].
+    without_affinity: BTreeSet<String>,
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
     pub(crate) kernel: Kernel,
@@ -109,6 +111,7 @@ impl Proxy {
             table: Table::default(),
             cost: Budget::default(),
             affinity: Budget::default(),
+            without_affinity: BTreeSet::new(),
             listeners: Budget::default(),
             sockets,
             kernel,
@@ -158,12 +161,7 @@ impl Proxy {
         self.follow_networks();
         let services = std::mem::take(&mut *self.pending.services.lock());
         let _timer = (!services.is_empty()).then(|| metrics::SYNC_SECONDS.start_timer());
-        for key in services {
-            if self.replan(&key) > SMALL_PLAN_COST_MAX {
-                tokio::task::yield_now().await;
-            }
-            tokio::task::consume_budget().await;
-        }
+        self.replan_batch(services).await;
         let changes = self.table.take_changes();
         for change in &changes {
             if let Some(change) = change.only(|route| has_socket(self.kernel.mode, change.frontend, route)) {
@@ -206,6 +204,27 @@ impl Proxy {
         self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
     }
 
+    /// Updates the routes of these Services, and of those that lose or regain their session affinity as a result.
+    pub(crate) async fn replan_batch(&mut self, services: BTreeSet<Key>) {
+        self.replan_each(services).await;
+        if self.kernel.mode == Mode::Iptables {
+            let excluded = affinity::beyond_node_limit(self.affinity.totals());
+            let changed = &excluded ^ &self.without_affinity;
+            self.without_affinity = excluded;
+            let affected = changed.iter().flat_map(|namespace| self.affinity.holders(namespace)).cloned().collect();
+            self.replan_each(affected).await;
+        }
+    }
+
+    async fn replan_each(&mut self, services: BTreeSet<Key>) {
+        for key in services {
+            if self.replan(&key) > SMALL_PLAN_COST_MAX {
+                tokio::task::yield_now().await;
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+
     /// Updates the routes of a Service in the table. Returns the cost of its plan, including the routes that are not served.
     pub(crate) fn replan(&mut self, key: &Key) -> usize {
         let slices = slices::of_service(self.informers.slices.index(), key);
@@ -243,9 +262,12 @@ impl Proxy {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints in the namespace: this Service has only cluster IPs and node ports");
             plan.routes.retain(|_, route| is_basic(route));
         }
-        let sets = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();
+        let sets: usize = plan.routes.values().map(|route| affinity::sets(route, mode)).sum();
         if !self.pending.reserve(&mut self.affinity, key, sets) {
             tracing::warn!(service = %key, "too many endpoints with session affinity in the namespace: this Service has none");
+            plan.routes.values_mut().for_each(|route| route.affinity_seconds = None);
+        } else if sets > 0 && self.without_affinity.contains(&key.namespace) {
+            tracing::warn!(service = %key, "too many endpoints with session affinity in all namespaces: this namespace has none");
             plan.routes.values_mut().for_each(|route| route.affinity_seconds = None);
         }
         let sockets = plan.routes.iter().filter(|(frontend, route)| has_socket(mode, **frontend, route)).count();

@@ -26,21 +26,31 @@ fn services_beyond_the_iptables_lists_of_their_namespace_are_served_without_affi
 fn check_affinity_limit(lab_name: &str, mode: Mode) {
     let Some(lab) = Lab::new(lab_name) else { return };
     let mut node = Node::new(&lab, mode);
-    let ports: Vec<_> = (1..=30).map(|port| json!({"port": port})).collect();
-    let endpoints: Vec<_> = (1..=100).map(|host| json!({"addresses": [format!("10.42.1.{host}")]})).collect();
     for (number, namespace, has_affinity) in [(1, "a", true), (2, "a", true), (3, "a", false), (4, "b", true)] {
-        let name = format!("web-{number}");
-        let metadata = json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
-        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports, "sessionAffinity": "ClientIP"});
-        let slice =
-            json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": endpoints});
-        node.informers.services.apply(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
-        node.informers.slices.apply(from_value(slice).unwrap());
-        node.proxy.replan(&Key::new(namespace, &name));
+        let key = node.add_with_affinity(namespace, number, 30);
+        node.proxy.replan(&key);
         let routes = node.proxy.table.take_changes().into_iter().filter_map(|change| change.new);
         let found: Vec<_> = routes.map(|route| (route.backends.len(), route.affinity_seconds.is_some())).collect();
-        assert_eq!(found, [(100, has_affinity); 30], "{name}");
+        assert_eq!(found, [(100, has_affinity); 30], "{key}");
     }
+}
+
+#[test]
+fn the_largest_namespace_loses_its_affinity_while_the_node_has_too_many_iptables_lists() {
+    let Some(lab) = Lab::new("node-lists") else { return };
+    let mut node = Node::new(&lab, Mode::Iptables);
+    let lists = |node: &mut Node, services: BTreeSet<Key>| -> usize {
+        lab.block_on(node.proxy.replan_batch(services));
+        let routes = node.proxy.table.all().into_iter().filter_map(|change| change.new);
+        routes.map(|route| crate::affinity::sets(&route, Mode::Iptables)).sum()
+    };
+    let services = [("a", 1, 30), ("a", 2, 30), ("b", 3, 35), ("c", 4, 35), ("d", 5, 30)];
+    let keys = services.map(|(namespace, number, ports)| node.add_with_affinity(namespace, number, ports));
+    assert_eq!(lists(&mut node, BTreeSet::from(keys)), 16_000);
+    let small = node.add_with_affinity("e", 6, 1);
+    assert_eq!(lists(&mut node, BTreeSet::from([small.clone()])), 16_000 + 100 - 6000);
+    node.informers.services.delete(&small);
+    assert_eq!(lists(&mut node, BTreeSet::from([small])), 16_000);
 }
 
 #[test]
@@ -345,6 +355,20 @@ impl<'a> Node<'a> {
         self.informers.services.apply(from_value(service).unwrap());
         self.proxy.replan(&Key::new(namespace, name));
         self.proxy.table.take_changes().len()
+    }
+
+    /// Adds a Service with session affinity and 100 endpoints, without planning it.
+    fn add_with_affinity(&self, namespace: &str, number: u8, ports: u16) -> Key {
+        let ports: Vec<_> = (1..=ports).map(|port| json!({"port": port})).collect();
+        let endpoints: Vec<_> = (1..=100).map(|host| json!({"addresses": [format!("10.42.1.{host}")]})).collect();
+        let name = format!("web-{number}");
+        let metadata = json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
+        let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "ports": ports, "sessionAffinity": "ClientIP"});
+        let slice =
+            json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": 8080}], "endpoints": endpoints});
+        self.informers.services.apply(from_value(json!({"metadata": metadata, "spec": spec})).unwrap());
+        self.informers.slices.apply(from_value(slice).unwrap());
+        Key::new(namespace, &name)
     }
 
     pub(super) fn new(lab: &'a Lab, mode: Mode) -> Self {
