@@ -2,11 +2,15 @@
 //!
 //! Nodes may not read the pods of other nodes, so they cannot resolve selectors themselves. Each policy is a ConfigMap.
 
+mod enforcement;
 mod sandboxes;
 
+pub use enforcement::{Enforcement, NotEnforced};
 pub use sandboxes::SandboxAddresses;
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use crate::Key;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -19,13 +23,20 @@ pub const LABEL: &str = "raftsman.io/network-policy";
 /// Servers are upgraded first, so a release must also write the format that the nodes of the previous release read.
 pub const DATA_KEY: &str = "v1.json";
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct Policy {
     /// The namespace of the NetworkPolicy, by which nodes limit the rules. [`Self::read`] takes it from the annotation.
     #[serde(default, skip_serializing)]
     pub namespace: String,
     /// The addresses of the selected pods, by node.
     pub pods: BTreeMap<String, Vec<IpAddr>>,
+    /// The [`pod_id`] of the selected pods, by node. Empty if there are too many; nodes then compare only addresses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pod_ids: BTreeMap<String, Vec<u32>>,
+    /// The pod selector, by which nodes find the new pods that must wait for this policy; see [`Enforcement`].
+    /// `None` if it is too long, or if the controller is older. No pod waits then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<LabelSelector>,
     /// The allowed connections; `None` if the policy does not isolate the pods in this direction.
     pub ingress: Option<Vec<Rule>>,
     pub egress: Option<Vec<Rule>>,
@@ -58,10 +69,21 @@ impl Policy {
     /// The ConfigMap has no policy of this format.
     pub fn read(object: &ConfigMap) -> serde_json::Result<Self> {
         let text = object.data.as_ref().and_then(|data| data.get(DATA_KEY)).map_or("", String::as_str);
+        Ok(Self { namespace: Self::key(object).namespace, ..serde_json::from_str::<Self>(text)? })
+    }
+
+    /// The namespace of the NetworkPolicy, and the name of its ConfigMap.
+    pub fn key(object: &ConfigMap) -> Key {
         let key = object.metadata.annotations.as_ref().and_then(|annotations| annotations.get(LABEL));
         let (namespace, _) = key.and_then(|key| key.split_once('/')).unwrap_or_default();
-        Ok(Self { namespace: namespace.to_owned(), ..serde_json::from_str::<Self>(text)? })
+        Key::new(namespace, object.metadata.name.as_deref().unwrap_or_default())
     }
+}
+
+/// A short hash of the UID (FNV-1a), which distinguishes the pods that have used one address. It is part of the format.
+pub fn pod_id(pod: &Pod) -> u32 {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    uid.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 #[cfg(test)]
@@ -77,5 +99,10 @@ mod tests {
         let policy = Policy::read(&serde_json::from_value(object).unwrap()).unwrap();
         assert_eq!(policy.namespace, "shop");
         assert_eq!(serde_json::to_string(&policy).unwrap(), text);
+    }
+
+    #[test]
+    fn the_id_of_a_pod_is_the_same_in_all_releases() {
+        assert_eq!(pod_id(&serde_json::from_value(json!({"metadata": {"uid": "foobar"}})).unwrap()), 0xbf9c_f968);
     }
 }

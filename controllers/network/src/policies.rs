@@ -76,7 +76,9 @@ impl Controller {
         self.pods.on_change(move |delta| {
             let [old, new] = delta.states().map(|pod| pod.filter(|pod| plan::addresses(pod).next().is_some()));
             let is_same = |(old, new): (&Pod, &Pod)| {
-                old.labels() == new.labels() && plan::addresses(old).eq(plan::addresses(new))
+                old.metadata.uid == new.metadata.uid
+                    && old.labels() == new.labels()
+                    && plan::addresses(old).eq(plan::addresses(new))
             };
             if let Some(pod) = new.or(old)
                 && !old.zip(new).is_some_and(is_same)
@@ -124,6 +126,9 @@ impl Controller {
         let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
         let mut warning =
             is_cut.then_some("The policy has too many rules, peers or named ports; the last ones allow no connections");
+        if wanted.selector.is_none() {
+            warning = warning.or(Some("The pod selector is too long; new pods can start before they are isolated"));
+        }
         if !self.reserve(&key, text.len()) {
             wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;

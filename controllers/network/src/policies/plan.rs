@@ -2,8 +2,8 @@
 
 use super::named::{NamedPorts, Position};
 use api_client::Index;
-use api_client::isolation::{Policy, Ports, Rule};
-use api_client::selector::matches_labels;
+use api_client::isolation::{Policy, Ports, Rule, pod_id};
+use api_client::selector::{matches_labels, selector_size};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod};
 use k8s_openapi::api::networking::v1::{
@@ -20,6 +20,8 @@ const BYTES_MAX: usize = 1_000_000;
 /// Addresses of one node that a policy isolates; further ones are left out. Only forged mirror pods reach this number. Without a
 /// limit they would make the ConfigMap too large, and new pods of other nodes would not be isolated.
 const NODE_ADDRESSES_MAX: usize = 5000;
+/// Maximum number of labels, expressions and values of a pod selector that nodes get. A longer one is left out.
+const SELECTOR_SIZE_MAX: usize = 1000;
 /// A rule counts as at least this size, which limits the rules in the kernel.
 const RULE_BYTES_MIN: usize = 2000;
 /// Maximum number of ports of one pod that a named port allows. Each container can give the name another number.
@@ -67,17 +69,27 @@ impl Cluster<'_> {
         let mut selected = self.pods.in_namespace(namespace);
         selected.retain(|pod| addresses(pod).next().is_some() && selects(spec.pod_selector.as_ref(), &pod.metadata));
         let rules = |direction: &str| spec.policy_types.iter().flatten().any(|other| other == direction).then(Vec::new);
+        let is_short = selector_size(spec.pod_selector.as_ref()) <= SELECTOR_SIZE_MAX;
         let mut policy = Policy {
             namespace: namespace.to_owned(),
             pods: BTreeMap::new(),
+            pod_ids: BTreeMap::new(),
+            selector: is_short.then(|| spec.pod_selector.clone().unwrap_or_default()),
             ingress: rules("Ingress"),
             egress: rules("Egress"),
         };
         for pod in &selected {
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
-            let isolated = policy.pods.entry(node).or_default();
+            let isolated = policy.pods.entry(node.clone()).or_default();
             let capacity = NODE_ADDRESSES_MAX - isolated.len();
             isolated.extend(addresses(pod).take(capacity));
+            if capacity > 0 {
+                policy.pod_ids.entry(node).or_default().push(pod_id(pod));
+            }
+        }
+        // Addresses and rules are more important.
+        if free_bytes(&policy) < BYTES_MAX / 2 {
+            policy.pod_ids.clear();
         }
         let (named, bytes_left) = (NamedPorts::new(), free_bytes(&policy));
         let mut resolver = Resolver {

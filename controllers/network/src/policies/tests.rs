@@ -1,6 +1,6 @@
 use super::plan::{Cluster, may_depend_on};
 use super::{Controller, config_map_name};
-use api_client::isolation::Policy;
+use api_client::isolation::{Policy, pod_id};
 use api_client::testing::Server;
 use api_client::{Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::Pod;
@@ -54,7 +54,8 @@ fn controller(server: &Server) -> Arc<Controller> {
 #[track_caller]
 fn check(direction: &str, rule: Value, wanted: Value) {
     let resolved = resolve(json!({"policyTypes": [direction], "ingress": [rule], "egress": [rule]}));
-    let wanted = json!({"namespace": "shop", "pods": {"n": ["10.0.0.1"]}, direction.to_lowercase(): wanted});
+    let wanted = json!({"namespace": "shop", "pods": {"n": ["10.0.0.1"]}, direction.to_lowercase(): wanted,
+        "selector": {"matchLabels": {"app": "db"}}, "pod_ids": {"n": [pod_id(&Pod::default())]}});
     assert_eq!(resolved, (from_value(wanted).unwrap(), false));
 }
 
@@ -302,5 +303,17 @@ fn pods_without_an_address_do_not_count_for_the_limit() {
         let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
         let (resolved, is_cut) = cluster.resolve(&policy);
         assert_eq!((resolved.egress.unwrap().len(), is_cut), (2, false));
+    }
+}
+
+#[test]
+fn nodes_get_the_selector_of_a_policy_without_pods_unless_it_is_too_long() {
+    let (pods, namespaces) = (Informer::detached(), Informer::detached());
+    let cluster = Cluster { pods: pods.index(), namespaces: namespaces.index() };
+    let one_of =
+        |count: usize| json!({"matchExpressions": [{"key": "a", "operator": "In", "values": vec![""; count]}]});
+    for (selector, wanted) in [(Value::Null, json!({})), (one_of(999), one_of(999)), (one_of(1000), Value::Null)] {
+        let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": {"podSelector": selector}})).unwrap();
+        assert_eq!(json!(cluster.resolve(&policy).0.selector), wanted);
     }
 }
