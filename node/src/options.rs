@@ -4,7 +4,7 @@ use crate::KubeletConfig;
 use crate::credential_providers::CredentialProviders;
 use crate::logs::folders::LogFolders;
 use crate::memory::MachineMemory;
-use api_client::isolation::SandboxAddresses;
+use api_client::isolation::{Enforcement, SandboxAddresses};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -129,6 +129,8 @@ pub struct Real {
     pub firewall: Option<watch::Receiver<bool>>,
     /// The workers of pods record their addresses here, for the firewall.
     pub sandboxes: watch::Sender<SandboxAddresses>,
+    /// The firewall records its policies here, for the workers of new pods.
+    pub enforcement: watch::Sender<Enforcement>,
     /// True to keep secrets and tokens in memory file systems. False only if the process is not allowed to mount.
     pub secrets_in_memory: bool,
 }

@@ -22,6 +22,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         cluster_dns: Vec::new(),
         firewall: None,
         sandboxes: tokio::sync::watch::Sender::default(),
+        enforcement: tokio::sync::watch::Sender::default(),
         secrets_in_memory: false,
     };
     let options = Options {

@@ -120,6 +120,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
             cluster_dns: config.cluster_dns.clone(),
             firewall: None,
             sandboxes: tokio::sync::watch::Sender::default(),
+            enforcement: tokio::sync::watch::Sender::default(),
         },
     };
     let mut options = nodes::options(&config, nodes::server(listen, move || Ok(certificates.serving())), network)?;

@@ -2,7 +2,7 @@
 
 use crate::config::{Component, Config, PodNetwork};
 use anyhow::{Context, Result, ensure};
-use api_client::isolation::SandboxAddresses;
+use api_client::isolation::{Enforcement, SandboxAddresses};
 use api_client::{Informer, InformerFactory, Recorder, isolation};
 use daemon::Supervisor;
 use kube::api::WatchParams;
@@ -29,6 +29,7 @@ pub(crate) struct NodeNetwork {
     /// See [`node::Real::firewall`].
     pub(crate) firewall: Option<watch::Receiver<bool>>,
     pub(crate) sandboxes: watch::Sender<SandboxAddresses>,
+    pub(crate) enforcement: watch::Sender<Enforcement>,
 }
 
 /// Starts the services that are not disabled. Errors of the service proxy and DNS are only logged, since many pods work without
@@ -45,10 +46,13 @@ pub(crate) async fn start(
     let has_policies = !config.disabled.contains(&Component::NetworkPolicy);
     let mut firewall = None;
     let sandboxes = watch::Sender::new(SandboxAddresses::default());
+    let enforcement = watch::Sender::new(Enforcement::default());
     let started = match retry_lock(host::lock).await {
         Ok(lock) => {
             if has_policies {
-                let started = start_firewall(client.clone(), config, sandboxes.subscribe(), supervisor).await;
+                let started =
+                    start_firewall(client.clone(), config, sandboxes.subscribe(), enforcement.clone(), supervisor)
+                        .await;
                 firewall = Some(started.context(NO_FIREWALL)?);
             } else {
                 firewall::remove().await;
@@ -67,7 +71,7 @@ pub(crate) async fn start(
         None
     });
     let cluster_dns = if config.cluster_dns.is_empty() { Vec::from_iter(built_in) } else { config.cluster_dns.clone() };
-    Ok(NodeNetwork { cluster_dns, firewall, sandboxes })
+    Ok(NodeNetwork { cluster_dns, firewall, sandboxes, enforcement })
 }
 
 /// Checks the machine's requirements for NetworkPolicies, without changing its network.
@@ -145,6 +149,7 @@ async fn start_firewall(
     client: Client,
     config: &Config,
     sandboxes: watch::Receiver<SandboxAddresses>,
+    enforcement: watch::Sender<Enforcement>,
     supervisor: &Supervisor,
 ) -> Result<watch::Receiver<bool>> {
     if !has_foreign_cni(config) {
@@ -153,7 +158,7 @@ async fn start_firewall(
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    Ok(firewall::start(&resolved, config.node.name.clone(), sandboxes, recorder, supervisor).await)
+    Ok(firewall::start(&resolved, config.node.name.clone(), sandboxes, enforcement, recorder, supervisor).await)
 }
 
 fn has_foreign_cni(config: &Config) -> bool {
@@ -252,8 +257,8 @@ mod tests {
         let api = Api::<k8s_openapi::api::core::v1::ConfigMap>::namespaced(server.client(), isolation::NAMESPACE);
         let resolved = Informer::start(api, WatchParams::default(), &supervisor);
         let (_sender, sandboxes) = watch::channel(SandboxAddresses::default());
-        let starting =
-            firewall::start(&resolved, "n".to_owned(), sandboxes, Recorder::disconnected("test"), &supervisor);
+        let (enforcement, recorder) = (watch::Sender::default(), Recorder::disconnected("test"));
+        let starting = firewall::start(&resolved, "n".to_owned(), sandboxes, enforcement, recorder, &supervisor);
         let started = tokio::time::timeout(Duration::from_secs(60), starting).await;
         // New pods wait, and the task of the firewall still runs.
         assert!(started.is_ok_and(|is_current| is_current.has_changed().is_ok() && !*is_current.borrow()));

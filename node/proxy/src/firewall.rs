@@ -11,7 +11,7 @@ use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal, version_chain};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
-use api_client::isolation::{Policy, SandboxAddresses};
+use api_client::isolation::{Enforcement, Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -32,10 +32,12 @@ const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
 /// is synced. Returns when that is slow, or when the first update has succeeded, has failed or is slow.
 ///
 /// The returned channel holds false from a failed or slow update until the next successful one. New pods would not be isolated then.
+/// `enforcement` gets the selectors of all policies, and the policies of each successful update.
 pub async fn start(
     resolved: &Arc<Informer<ConfigMap>>,
     node: String,
     mut sandboxes: watch::Receiver<SandboxAddresses>,
+    enforcement: watch::Sender<Enforcement>,
     recorder: Recorder,
     supervisor: &Supervisor,
 ) -> watch::Receiver<bool> {
@@ -48,14 +50,14 @@ pub async fn start(
             is_current.send_replace(false);
             resolved.synced().await;
         }
-        let mut policies = follow(&resolved, node.clone());
+        let mut policies = follow(&resolved, node.clone(), enforcement.clone());
         loop {
-            let selecting: Vec<_> = policies.borrow_and_update().values().cloned().collect();
+            let selecting = policies.borrow_and_update().clone();
             let is_unused = selecting.is_empty();
             // A copy, because the workers of pods wait for the lock of the channel.
             let addresses = sandboxes.borrow_and_update().clone();
             // Also without policies, to detect a machine that could not enforce later ones.
-            let (selection, applied) = match track(update(selecting, addresses), &is_current).await {
+            let (selection, applied) = match track(update(selecting, addresses, &enforcement), &is_current).await {
                 Ok(updated) => updated,
                 Err(error) => {
                     tracing::error!(%error, "failed to enforce NetworkPolicies: new pods wait; retrying");
@@ -133,10 +135,18 @@ pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Applied, Error> {
 }
 
 /// As [`apply`], but no policy applies to the sandbox of another namespace.
-async fn update(policies: Vec<Arc<Policy>>, sandboxes: SandboxAddresses) -> Result<(Selection, Applied), Error> {
+async fn update(
+    policies: BTreeMap<Key, Arc<Policy>>,
+    sandboxes: SandboxAddresses,
+    enforcement: &watch::Sender<Enforcement>,
+) -> Result<(Selection, Applied), Error> {
+    let (keys, policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
     let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
     let (selection, confined) = spawn_blocking(confine).await?;
-    Ok((selection, apply(&confined).await?))
+    let applied = apply(&confined).await?;
+    let confined = keys.into_iter().zip(confined).collect();
+    enforcement.send_modify(|state| state.set_applied(confined));
+    Ok((selection, applied))
 }
 
 /// Waits for an update, and sets `is_current`.
@@ -182,16 +192,23 @@ fn report_limit(recorder: &Recorder, node: &str, namespace: &str) {
     recorder.event_about(object, Level::Warning, "PoliciesTooLarge", message);
 }
 
-/// The policies that select pods of this node, with only these pods.
-fn follow(resolved: &Informer<ConfigMap>, node: String) -> watch::Receiver<BTreeMap<Key, Arc<Policy>>> {
+/// The policies that select pods of this node, with only these pods. Selectors go to `enforcement` at once, so that new pods also
+/// wait for a policy that arrives during an update.
+fn follow(
+    resolved: &Informer<ConfigMap>,
+    node: String,
+    enforcement: watch::Sender<Enforcement>,
+) -> watch::Receiver<BTreeMap<Key, Arc<Policy>>> {
     let (sender, receiver) = watch::channel(BTreeMap::new());
     resolved.on_change(move |delta| {
-        let key = Key::of(&**delta.object());
+        let key = Policy::key(delta.object());
         let mut policy = match delta.states()[1].map(Policy::read).transpose() {
             Ok(policy) => policy.unwrap_or_default(),
             Err(error) => return tracing::error!(%key, %error, "failed to read a NetworkPolicy; keeping its old rules"),
         };
+        enforcement.send_if_modified(|state| state.set_selector(key.clone(), policy.selector.take()));
         policy.pods.retain(|other, _| *other == node);
+        policy.pod_ids.retain(|other, _| *other == node);
         let policy = Arc::new(policy);
         sender.send_if_modified(|policies| {
             if policy.pods.is_empty() {

@@ -188,6 +188,7 @@ mod tests {
             cluster_dns: vec!["10.0.0.10".parse().unwrap()],
             firewall: None,
             sandboxes: tokio::sync::watch::Sender::default(),
+            enforcement: tokio::sync::watch::Sender::default(),
             secrets_in_memory: false,
         }
     }

@@ -5,6 +5,7 @@ mod environments;
 mod hardware;
 mod image_volumes;
 mod images;
+mod isolation;
 mod readiness;
 mod reporting;
 mod resizing;
@@ -308,6 +309,9 @@ impl Worker {
         }
         // `report` above has normally stored the addresses already, so this check rarely delays a start.
         let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed, report_error.as_deref());
+        if may_start && !started.is_empty() {
+            self.wait_for_isolation(pod, &observed).await?;
+        }
         for action in &plan.actions {
             if !may_start && matches!(action, Action::Start { .. }) {
                 continue;

@@ -86,8 +86,10 @@ fn new_pods_wait_while_updates_of_the_firewall_fail() -> Result<()> {
     run_with_breakable_firewall(&mut server)?;
     let bound = |name: &str| pod(name, "Never", "command: [/bin/busybox, sleep, '3600']\n  nodeName: real");
     let phases = "kubectl get pods old new -o jsonpath='{.items[*].status.phase}'";
+    server.apply(&bound("old"))?;
+    server.until("kubectl get pod old -o jsonpath='{.status.phase}'", "Running")?;
     fs::write(server.path("broken"), "")?;
-    server.apply(&(bound("old") + DENY_ALL))?;
+    server.apply(DENY_ALL)?;
     server.until(TAINTS, NO_NEW_PODS)?;
     server.apply(&bound("new"))?;
     server.until_holds("kubectl get events", "NetworkNotReady")?;

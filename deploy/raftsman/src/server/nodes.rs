@@ -184,6 +184,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwo
             cluster_dns,
             firewall: network.firewall,
             sandboxes: network.sandboxes,
+            enforcement: network.enforcement,
             secrets_in_memory: true,
         }),
     })

@@ -1,7 +1,9 @@
 use super::lab::{BRIEF, Lab, request, until};
 use super::services::Node;
 use crate::{Mode, firewall, host};
-use api_client::isolation::SandboxAddresses;
+use api_client::isolation::{DATA_KEY, Enforcement, LABEL, NotEnforced, SandboxAddresses};
+use api_client::{Informer, Recorder};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::{Value, json};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -171,4 +173,27 @@ fn a_named_port_is_open_only_in_its_own_pod() {
     for address in ["10.42.0.2:8081", "[fd42::2]:8080"] {
         lab.assert_blocked("c", address);
     }
+}
+
+#[test]
+fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
+    let Some(lab) = Lab::new("new-pod") else { return };
+    let resolved = Informer::<ConfigMap>::detached();
+    let resolve = |version: &str, pods: Value| {
+        let text = json!({"selector": {}, "pods": pods, "ingress": []}).to_string();
+        let metadata = json!({"name": "p", "resourceVersion": version, "annotations": {LABEL: "shop/p"}});
+        resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
+    };
+    resolve("1", json!({}));
+    let (_sender, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
+    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
+    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
+    let _is_current = lab.block_on(firewall::start(&resolved, node, sandboxes, sender, recorder, &lab.supervisor));
+    let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop"}})).unwrap();
+    let check = || enforcement.borrow().check(&pod, &[[10, 42, 0, 2].into()]);
+    assert_eq!(check(), Err(NotEnforced::Outdated));
+
+    resolve("2", json!({"node": ["10.42.0.2"]}));
+    until(check);
+    lab.assert_blocked("b", "10.42.0.2:8080");
 }

@@ -32,6 +32,28 @@ async fn no_container_starts_before_the_address_of_its_pod_is_stored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_container_starts_before_the_policies_of_its_pod_are_in_effect() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod_without_service_links());
+    run_containers(&runtime, "p", &[], "web").await;
+    let address = runtime.inner.list_pod_sandboxes(Some("p")).await.unwrap().remove(0).ips.remove(0);
+    pod["status"]["podIPs"] = json!([{"ip": address}]);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let (_is_current, firewall) = tokio::sync::watch::channel(true);
+    let mut options = options(folder.path()).0;
+    options.real.as_mut().unwrap().firewall = Some(firewall);
+    let (enforcement, key) = (options.real.as_ref().unwrap().enforcement.clone(), api_client::Key::new("a", "deny"));
+    enforcement.send_if_modified(|state| state.set_selector(key.clone(), Some(Default::default())));
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    let is_waiting = || api.writes().iter().any(|write| write.body["message"].to_string().contains("not updated"));
+    until(|| is_waiting() || runtime.was_called("create_container")).await;
+    assert!(!runtime.was_called("create_container"));
+
+    let policy: Policy = serde_json::from_value(json!({"pods": {"n1": [address]}})).unwrap();
+    enforcement.send_modify(|state| state.set_applied([(key, Arc::new(policy))].into()));
+    until(|| runtime.was_called("create_container")).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_released_address_is_removed_from_a_status_that_cannot_be_written() {
     for is_released in [true, false] {
         let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));

@@ -1,0 +1,56 @@
+//! Delays the first container of a sandbox until the NetworkPolicies of its pod are in effect.
+
+use super::{Failure, Worker};
+use crate::node::firewall;
+use crate::pods::observed::Observed;
+use crate::static_pods::is_static;
+use api_client::isolation::Enforcement;
+use k8s_openapi::api::core::v1::Pod;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Time that one sync waits for the rules. The next sync has the newest labels of the pod.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Minimum time between the first two checks. It doubles, because any tenant can cause frequent changes of policies.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+
+impl Worker {
+    /// Fails with an event if the rules are not ready in time. Restarts in an existing sandbox do not wait. Nor do static pods,
+    /// which must start without the API server.
+    pub(super) async fn wait_for_isolation(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        let options = &self.shared.options;
+        let Some(real) = options.real.as_ref().filter(|real| real.firewall.is_some()) else { return Ok(()) };
+        let Some(sandbox) = observed.sandbox() else { return Ok(()) };
+        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
+        if on_host || is_static(pod) || observed.containers.iter().any(|one| one.sandbox_id == sandbox.id) {
+            return Ok(());
+        }
+        let addresses: Vec<IpAddr> = sandbox.ips.iter().filter_map(|text| text.parse().ok()).collect();
+        // A failing firewall may not have listed the policies yet.
+        let cause = if options.is_firewall_failing() {
+            firewall::MESSAGE.to_owned()
+        } else {
+            let waiting = until_enforced(real.enforcement.subscribe(), pod, &addresses);
+            if self.unless_ending(timeout(WAIT_MAX, waiting)).await?.is_ok() {
+                return Ok(());
+            }
+            let Err(error) = real.enforcement.borrow().check(pod, &addresses) else { return Ok(()) };
+            error.to_string()
+        };
+        let message = format!("network is not ready: {cause}");
+        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message.clone());
+        Err(Failure::Sandbox(message))
+    }
+}
+
+async fn until_enforced(mut enforcement: watch::Receiver<Enforcement>, pod: &Pod, addresses: &[IpAddr]) {
+    let mut pause = FIRST_PAUSE;
+    while enforcement.borrow_and_update().check(pod, addresses).is_err() {
+        sleep(pause).await;
+        pause *= 2;
+        // The options of the agent keep a sender, so waiting cannot fail.
+        let _ = enforcement.changed().await;
+    }
+}
