@@ -87,6 +87,9 @@ impl Request<'_> {
     /// Runs the mutating policies and webhooks. The object of a deletion is null.
     pub(crate) fn mutate<'f>(&'f self, object: &'f mut Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
+            if self.is_network_election(object) {
+                return Ok(());
+            }
             if self.has_implicit_status() {
                 child(object, "status");
             }
@@ -113,6 +116,9 @@ impl Request<'_> {
     /// Runs the validating policies, and then all validating webhooks at once.
     pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
+            if self.is_network_election(object) {
+                return Ok(());
+            }
             let mut outcome = Ok(());
             for policy in &self.config.validating_policies {
                 // Later policies still add their warnings and audit annotations.

@@ -12,6 +12,11 @@ use api_storage::Stored;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
+/// Namespace and name of the network controller's Lease.
+const NETWORK_LEASE: (&str, &str) = ("kube-system", "raftsman-network-controller");
+/// The user with which servers compete for [`NETWORK_LEASE`].
+const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+
 /// The operation, with the stored object if there is one.
 #[derive(Clone, Copy)]
 pub(crate) enum Operation<'a> {
@@ -76,6 +81,14 @@ impl<'a> Request<'a> {
 
     pub(super) fn is_for_namespace(&self) -> bool {
         self.kind.key() == ("", "namespaces")
+    }
+
+    /// True if a server writes the Lease of the network controller, to which no webhook or policy applies. After a reboot, the pod of
+    /// a webhook can wait for that controller. This is not part of [`Self::new`], because only the body of a create has the name.
+    pub(super) fn is_network_election(&self, object: &Value) -> bool {
+        self.cx.user.name == CONTROLLER_MANAGER
+            && self.kind.key() == ("coordination.k8s.io", "leases")
+            && (self.cx.namespace, self.name(object)) == NETWORK_LEASE
     }
 
     /// The Namespace of the object; `None` for a cluster-scoped one.

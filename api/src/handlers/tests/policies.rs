@@ -303,3 +303,21 @@ async fn a_policy_for_config_maps_does_not_block_resolved_network_policies() {
     server.patch(&path, "merge-patch", &json!({"data": {"k": "new"}})).await.expect(200);
     server.delete(&path).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_policy_for_leases_does_not_block_the_election_of_the_network_controller() {
+    const NAME: &str = "raftsman-network-controller";
+    let leases = |namespace: &str| format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
+    let lease =
+        |name: &str| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name}});
+    let mut server = Server::start().await;
+    server.require("leases", "false").await;
+    server.post(&leases("kube-system"), &lease(NAME)).await.expect(422);
+
+    server.user = Arc::new(UserInfo::new("system:kube-controller-manager", Vec::<String>::new()));
+    server.post(&leases("default"), &lease(NAME)).await.expect(422);
+    server.post(&leases("kube-system"), &lease("other")).await.expect(422);
+    server.post(&leases("kube-system"), &lease(NAME)).await.expect(201);
+    let path = format!("{}/{NAME}", leases("kube-system"));
+    server.patch(&path, "merge-patch", &json!({"spec": {"holderIdentity": "a"}})).await.expect(200);
+}

@@ -35,6 +35,7 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
     };
     let api = api.clone();
     // The flow schema of leader elections matches the controller manager. As `NAME`, renewals would wait behind all users.
+    // The API server exempts this pair of user and Lease from webhooks and policies.
     elections.compete(CONTROLLER_MANAGER, NAME, move |term, fence| {
         let client = clients::component(&api, NAME, &fence);
         let recorder = Recorder::start(client.clone(), NAME, &term);
