@@ -54,6 +54,31 @@ async fn no_container_starts_before_the_policies_of_its_pod_are_in_effect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_relabelled_pod_does_not_wait_for_the_policies_of_its_old_labels() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod_without_service_links());
+    run_containers(&runtime, "p", &[], "web").await;
+    let address = runtime.inner.list_pod_sandboxes(Some("p")).await.unwrap().remove(0).ips.remove(0);
+    pod["status"]["podIPs"] = json!([{"ip": address}]);
+    pod["metadata"]["labels"] = json!({"app": "db"});
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    let (_is_current, firewall) = tokio::sync::watch::channel(true);
+    let mut options = options(folder.path()).0;
+    options.real.as_mut().unwrap().firewall = Some(firewall);
+    let enforcement = options.real.as_ref().unwrap().enforcement.clone();
+    let selector = serde_json::from_value(json!({"matchLabels": {"app": "db"}})).unwrap();
+    enforcement.send_if_modified(|state| state.set_selector(api_client::Key::new("a", "deny"), selector));
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    // The worker has a receiver only while it waits.
+    until(|| enforcement.receiver_count() > 0).await;
+
+    pod["metadata"]["resourceVersion"] = json!("10");
+    pod["metadata"]["labels"] = json!({"app": "web"});
+    api.change("pods", pod);
+    until(|| runtime.was_called("create_container")).await;
+    assert!(!api.writes().iter().any(|write| write.body["reason"] == "NetworkNotReady"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_released_address_is_removed_from_a_status_that_cannot_be_written() {
     for is_released in [true, false] {
         let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Time that one sync waits for the rules. The next sync has the newest labels of the pod.
+/// Time that one sync waits for the rules.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Minimum time between the first two checks. It doubles, because any tenant can cause frequent changes of policies.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
@@ -33,7 +33,16 @@ impl Worker {
             firewall::MESSAGE.to_owned()
         } else {
             let waiting = until_enforced(real.enforcement.subscribe(), pod, &addresses);
-            if self.unless_ending(timeout(WAIT_MAX, waiting)).await?.is_ok() {
+            let mut changes = self.pod.clone();
+            let is_enforced = tokio::select! {
+                biased;
+                waited = self.unless_ending(timeout(WAIT_MAX, waiting)) => waited?.is_ok(),
+                // The controller resolves the new labels, so the rules may never agree with the old ones.
+                _ = changes.wait_for(|newest| newest.metadata.labels != pod.metadata.labels) => {
+                    return Err(Failure::Sandbox("the labels of the pod have changed".to_owned()));
+                }
+            };
+            if is_enforced {
                 return Ok(());
             }
             let Err(error) = real.enforcement.borrow().check(pod, &addresses) else { return Ok(()) };
