@@ -62,7 +62,7 @@ impl Enforcement {
             let is_current = if matches_labels(Some(selector), pod.metadata.labels.as_ref()) {
                 // An address that is listed for its previous pod can be removed at any time.
                 let lacks_pod = |policy: &Arc<Policy>| policy.pod_ids.values().any(|all| !all.contains(&id));
-                addresses.iter().all(is_listed) && !applied.is_some_and(lacks_pod)
+                addresses.iter().all(|address| is_listed(address) && !applied.is_some_and(lacks_pod))
             } else {
                 !addresses.iter().any(is_listed)
             };
@@ -113,6 +113,15 @@ mod tests {
         for app in ["db", "web"] {
             assert_eq!(check(&pod("shop", "2", app), Some(applied.clone())), OUTDATED, "{app}");
         }
+    }
+
+    #[test]
+    fn a_sandbox_without_an_address_does_not_wait() {
+        let (mut enforcement, key) = (Enforcement::default(), Key::new("shop", "p"));
+        enforcement.set_selector(key.clone(), Some(LabelSelector::default()));
+        let of_other: Policy = from_value(json!({"pods": {"n": ["10.0.0.1"]}, "pod_ids": {"n": [7]}})).unwrap();
+        enforcement.set_applied(BTreeMap::from([(key, Arc::new(of_other))]));
+        assert_eq!(enforcement.check(&pod("shop", "1", "db"), &[]), Ok(()));
     }
 
     #[test]
