@@ -28,6 +28,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Limit for the resolved policies of one namespace. Every node keeps them in memory, and `--max-stored-bytes` does not stop this
 /// controller. A policy that does not fit isolates its pods and allows no connections.
 const NAMESPACE_BYTES_MAX: usize = 32_000_000;
+/// Maximum size of the pod selector of a policy that does not fit into [`NAMESPACE_BYTES_MAX`]. A larger one is left out.
+const EXCESS_SELECTOR_BYTES_MAX: usize = 1000;
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -131,6 +133,10 @@ impl Controller {
         }
         if !self.reserve(&key, text.len()) {
             wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
+            if serde_json::to_vec(&wanted.selector).map_err(kube::Error::SerdeError)?.len() > EXCESS_SELECTOR_BYTES_MAX
+            {
+                wanted.selector = None;
+            }
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
             warning =
                 Some("The policies of the namespace have too many rules and peers; this one allows no connections");

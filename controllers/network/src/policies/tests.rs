@@ -1,5 +1,5 @@
 use super::plan::{Cluster, may_depend_on};
-use super::{Controller, config_map_name};
+use super::{Controller, NAMESPACE_BYTES_MAX, config_map_name};
 use api_client::isolation::{Policy, pod_id};
 use api_client::testing::Server;
 use api_client::{Informer, Key, Queue, Recorder};
@@ -315,5 +315,26 @@ fn nodes_get_the_selector_of_a_policy_without_pods_unless_it_is_too_long() {
     for (selector, wanted) in [(Value::Null, json!({})), (one_of(999), one_of(999)), (one_of(1000), Value::Null)] {
         let policy = from_value(json!({"metadata": {"namespace": "shop"}, "spec": {"podSelector": selector}})).unwrap();
         assert_eq!(json!(cluster.resolve(&policy).0.selector), wanted);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_beyond_the_limit_of_its_namespace_keeps_only_a_short_selector() {
+    let server = Server::default();
+    let controller = controller(&server);
+    assert!(controller.reserve(&Key::new("a", "large"), NAMESPACE_BYTES_MAX));
+    for (namespace, name, count, is_kept) in
+        [("a", "short", 1, true), ("a", "long", 500, false), ("b", "long", 500, true)]
+    {
+        let selector = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": vec!["value"; count]}]});
+        let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"podSelector": selector}});
+        controller.policies.apply(from_value(policy).unwrap());
+        let key = Key::new(namespace, name);
+        // This server does not create objects by a patch.
+        let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
+        server.put(&path, json!({"metadata": {}}));
+        Arc::clone(&controller).reconcile(key).await.unwrap();
+        let policy = Policy::read(&from_value(server.get(&path).unwrap()).unwrap()).unwrap();
+        assert_eq!(policy.selector.is_some(), is_kept, "{namespace}/{name}");
     }
 }
