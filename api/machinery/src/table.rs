@@ -42,6 +42,13 @@ impl Column {
     }
 }
 
+/// The row condition `Completed`: the object has ended, and clients may show it less prominently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Completed {
+    pub reason: &'static str,
+    pub message: &'static str,
+}
+
 /// Object that each row includes besides its cells (`?includeObject=`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IncludeObject {
@@ -88,7 +95,7 @@ pub fn write_head_with(version: MetaVersion, definitions: &Value, meta: &ListMet
 
 /// Appends one row. The caller writes commas between rows. `object` is JSON: the object, its PartialObjectMetadata, or
 /// `null`.
-pub fn write_row(cells: &[Value], object: &[u8], out: &mut impl BufMut) {
+pub fn write_row(cells: &[Value], completed: Option<Completed>, object: &[u8], out: &mut impl BufMut) {
     out.put_slice(br#"{"cells":["#);
     for (index, cell) in cells.iter().enumerate() {
         if index > 0 {
@@ -96,7 +103,13 @@ pub fn write_row(cells: &[Value], object: &[u8], out: &mut impl BufMut) {
         }
         out.put_slice(cell.to_string().as_bytes());
     }
-    out.put_slice(br#"],"object":"#);
+    out.put_u8(b']');
+    if let Some(Completed { reason, message }) = completed {
+        let (reason, message) = (Value::from(reason), Value::from(message));
+        let condition = format!(r#"{{"type":"Completed","status":"True","reason":{reason},"message":{message}}}"#);
+        out.put_slice(format!(r#","conditions":[{condition}]"#).as_bytes());
+    }
+    out.put_slice(br#","object":"#);
     out.put_slice(object);
     out.put_u8(b'}');
 }
@@ -119,9 +132,9 @@ mod tests {
     fn a_table_has_columns_rows_and_list_metadata() {
         let mut out = Vec::new();
         write_head(MetaVersion::V1, Some(&COLUMNS), &ListMeta { resource_version: 7, ..ListMeta::default() }, &mut out);
-        write_row(&[json!("a\"b"), json!(3)], b"null", &mut out);
+        write_row(&[json!("a\"b"), json!(3)], None, b"null", &mut out);
         out.put_u8(b',');
-        write_row(&[json!("c"), Value::Null], br#"{"kind":"PartialObjectMetadata"}"#, &mut out);
+        write_row(&[json!("c"), Value::Null], None, br#"{"kind":"PartialObjectMetadata"}"#, &mut out);
         write_tail(&mut out);
         let table: Value = serde_json::from_slice(&out).unwrap();
         assert_eq!(

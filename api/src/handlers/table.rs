@@ -110,7 +110,7 @@ impl Rows<'_> {
                     }
                 };
                 let cells = self.kind.strategy.row(&json!({"metadata": {"name": ""}}), self.now);
-                table::write_row(&cells, &object, &mut out);
+                table::write_row(&cells, None, &object, &mut out);
             }
         }
         table::write_tail(&mut out);
@@ -160,20 +160,21 @@ impl Rows<'_> {
         if is_default {
             cells[0] = format!("{} (default)", meta::name(&decoded)).into();
         }
+        let completed = self.kind.strategy.row_condition(&decoded);
         match self.include {
-            IncludeObject::None => table::write_row(&cells, b"null", out),
+            IncludeObject::None => table::write_row(&cells, completed, b"null", out),
             IncludeObject::Object => {
                 let json = object.to_json();
                 match self.kind.strategy.form() {
-                    None => table::write_row(&cells, &json, out),
+                    None => table::write_row(&cells, completed, &json, out),
                     Some(form) => {
                         let mut shown = BytesMut::with_capacity(2 * json.len());
                         form.write(&json, &self.kind.api_version, &mut shown);
-                        table::write_row(&cells, &shown, out);
+                        table::write_row(&cells, completed, &shown, out);
                     }
                 }
             }
-            IncludeObject::Metadata => table::write_row(&cells, &partial::object(self.version, object), out),
+            IncludeObject::Metadata => table::write_row(&cells, completed, &partial::object(self.version, object), out),
         }
         Ok(())
     }

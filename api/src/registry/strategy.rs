@@ -17,6 +17,7 @@ use crate::registry::form::Form;
 use api_machinery::field::ErrorList;
 use api_machinery::status::Status;
 pub use api_machinery::table::Column;
+use api_machinery::table::Completed;
 use api_storage::StorageError;
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -454,6 +455,11 @@ pub trait Strategy: Send + Sync {
     /// Cells of a Table row, one for each column.
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
         vec![object["metadata"]["name"].clone(), object["metadata"]["creationTimestamp"].clone()]
+    }
+
+    /// The condition of a Table row, if the object has ended.
+    fn row_condition(&self, _object: &Value) -> Option<Completed> {
+        None
     }
 
     /// True if lists mark the default object of the kind: the newest of those for which [`Self::is_marked_default`] is true.

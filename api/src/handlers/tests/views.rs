@@ -118,3 +118,19 @@ async fn a_table_of_a_long_list_lets_others_run_while_it_is_built() {
         assert!(of_view >= of_objects + MAPS_IN_LIST / 200, "{view}: {of_view} turns, {of_objects} for the objects");
     }
 }
+
+#[tokio::test]
+async fn the_row_of_a_pod_that_has_ended_has_the_condition_completed() {
+    let server = Server::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    for (name, phase) in [("a", "Succeeded"), ("b", "Failed"), ("c", "Running")] {
+        server.post(pods, &pod(name)).await.expect(201);
+        let patch = json!({"status": {"phase": phase}});
+        server.patch(&format!("{pods}/{name}/status"), "merge-patch", &patch).await.expect(200);
+    }
+    let completed = |reason: &str, message: &str| json!([{"type": "Completed", "status": "True", "reason": reason, "message": message}]);
+    let table = server.get_as(pods, TABLE).await.expect(200);
+    assert_eq!(table["rows"][0]["conditions"], completed("Succeeded", "The pod has completed successfully."));
+    assert_eq!(table["rows"][1]["conditions"], completed("Failed", "The pod failed."));
+    assert_eq!(table["rows"][2].get("conditions"), None);
+}

@@ -20,6 +20,7 @@ use crate::resources::pod_spec::{annotations, default_pod_spec, validate_pod_spe
 use crate::resources::value::{annotation, child, default_absent, existing_mut, flag, has, int, keep, list, set, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::pod::quality;
+use api_machinery::table::Completed;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use smallvec::smallvec;
@@ -266,6 +267,14 @@ impl Strategy for Pod {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         columns::row(object, now)
+    }
+
+    fn row_condition(&self, object: &Value) -> Option<Completed> {
+        match text(&object["status"], "phase") {
+            "Succeeded" => Some(Completed { reason: "Succeeded", message: "The pod has completed successfully." }),
+            "Failed" => Some(Completed { reason: "Failed", message: "The pod failed." }),
+            _ => None,
+        }
     }
 }
 
