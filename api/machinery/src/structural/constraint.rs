@@ -3,7 +3,7 @@
 use super::normalize::WHOLE_MAX;
 use super::pattern::{Pattern, Patterns};
 use super::{At, Node, format, texts};
-use crate::field::Error;
+use crate::field::{Error, ErrorKind};
 use crate::formats::Cost;
 use crate::gotext::quote;
 use crate::value::{items_at, str_or_empty};
@@ -45,6 +45,10 @@ pub(super) enum Constraint {
     Enum(Vec<Value>),
     MinProperties(usize),
     MaxProperties(usize),
+    /// kube-apiserver accepts negative limits in a schema. No value of the type satisfies them.
+    NegativeMaxLength,
+    NegativeMaxItems,
+    NegativeMaxProperties,
     /// `additionalProperties: false`
     NoProperties,
     Required(Box<str>),
@@ -60,11 +64,15 @@ impl Constraint {
         for (keyword, value) in schema.as_object().into_iter().flatten() {
             let count = value.as_u64().and_then(|count| usize::try_from(count).ok());
             let (number, text) = (value.as_f64(), str_or_empty(value, &[]));
+            let is_negative = number.is_some_and(|number| number < 0.0);
             all.extend(match keyword.as_str() {
                 "allOf" => Some(Self::AllOf(nodes(value, patterns))),
                 "anyOf" => Some(Self::AnyOf(nodes(value, patterns))),
                 "oneOf" => Some(Self::OneOf(nodes(value, patterns))),
                 "not" => Some(Self::Not(Box::new(Node::compile(value, false, patterns)))),
+                "maxLength" if is_negative => Some(Self::NegativeMaxLength),
+                "maxItems" if is_negative => Some(Self::NegativeMaxItems),
+                "maxProperties" if is_negative => Some(Self::NegativeMaxProperties),
                 "maxLength" => count.map(Self::MaxLength),
                 "minLength" => count.map(Self::MinLength),
                 "pattern" => {
@@ -99,7 +107,13 @@ impl Constraint {
         let path = || at.dotted_path();
         let invalid =
             |shown: Value, text: String| Error::invalid(&path(), shown, format!("{} in body {text}", at.dotted()));
+        let too_many = |count: usize| Error::new(ErrorKind::TooMany, &path(), Some(count.into()), "has too many items");
         Some(match (self, value) {
+            (Self::NegativeMaxLength, Value::String(_)) => {
+                Error::new(ErrorKind::TooLong, &path(), None, "value is too long")
+            }
+            (Self::NegativeMaxItems, Value::Array(items)) => too_many(items.len()),
+            (Self::NegativeMaxProperties, Value::Object(fields)) => too_many(fields.len()),
             (Self::MaxLength(max), Value::String(text)) if text.chars().count() > *max => {
                 Error::too_long(&path(), *max)
             }

@@ -97,6 +97,20 @@ fn values_are_checked_against_their_schema() {
 }
 
 #[test]
+fn no_value_or_default_satisfies_a_negative_maximum_size() {
+    for (schema, value, error) in [
+        ("type: string, maxLength: -1", "a", "Too long: value is too long"),
+        ("type: array, items: {type: string}, maxItems: -1", "[a]", "Too many: 1: has too many items"),
+        ("type: object, maxProperties: -1", "{}", "Too many: 0: has too many items"),
+    ] {
+        assert_eq!(errors(&format!("{{{schema}}}"), value, None), format!("f: {error}"));
+        let with_default = with_field(&format!("{{{schema}, default: {value}}}"));
+        let found = check(&with_default, &Path::root("s")).aggregate().unwrap_or_default();
+        assert!(found.contains(error), "{schema}: {found}");
+    }
+}
+
+#[test]
 fn a_list_that_already_has_duplicates_can_be_changed() {
     let schema = "{type: array, x-list-type: set, items: {type: integer}}";
     assert_eq!(errors(schema, "[1, 1, 2]", Some("[1, 1]")), "");
