@@ -105,6 +105,8 @@ impl Rows<'_> {
             None => {
                 let object = match self.include {
                     IncludeObject::Object => bookmark(&self.kind.api_version, &self.kind.info.kind, item),
+                    // Clients need the annotation that ends the initial events.
+                    IncludeObject::None if !item.is_initial_events_end() => Bytes::from_static(b"null"),
                     IncludeObject::Metadata | IncludeObject::None => {
                         bookmark(self.version.api_version(), "PartialObjectMetadata", item)
                     }

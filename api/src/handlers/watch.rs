@@ -32,8 +32,8 @@ impl Call<'_> {
         // Watches ignore `limit`, but kube-apiserver rejects an invalid one.
         query.number("limit")?;
         let timeout = match query.number("timeoutSeconds")? {
-            Some(seconds) if seconds > 0 => Duration::from_secs(seconds.unsigned_abs()),
-            _ => TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random::<f64>()),
+            None | Some(0) => TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random::<f64>()),
+            Some(seconds) => Duration::from_secs(seconds.max(0).unsigned_abs()),
         };
         let start = match parse_revision(query.text("resourceVersion")).map_err(of_watch)? {
             None => WatchStart::Unset,

@@ -546,3 +546,21 @@ async fn a_bookmark_in_a_table_has_metadata_and_a_cell_for_every_column() {
         assert_eq!(row["object"]["kind"], "PartialObjectMetadata", "{path}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn in_a_table_without_objects_only_the_end_of_the_initial_events_has_metadata() {
+    let server = Server::start().await;
+    let path = format!("{MAPS}?watch=1&allowWatchBookmarks=true&includeObject=None");
+    let mut events = Events::open(&server, &path, "application/json;as=Table;v=v1;g=meta.k8s.io").await;
+    let end = events.next().await.expect("a bookmark");
+    assert_eq!(end["object"]["rows"][0]["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
+    let periodic = events.next().await.expect("a bookmark");
+    assert_eq!(periodic["object"]["rows"][0].get("object"), Some(&Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_with_a_negative_timeout_ends_at_once() {
+    let server = Server::start().await;
+    let mut events = Events::open(&server, &format!("{MAPS}?watch=1&timeoutSeconds=-1"), "*/*").await;
+    assert_eq!(tokio::time::timeout(Duration::from_secs(60), events.next()).await, Ok(None));
+}
