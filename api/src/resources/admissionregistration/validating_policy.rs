@@ -72,9 +72,8 @@ impl Strategy for ValidatingAdmissionPolicy {
         let mut errors = ErrorList::new();
         let path = Path::of(&["status", "typeChecking", "expressionWarnings"]);
         for (index, warning) in list(&new["status"]["typeChecking"], "expressionWarnings").iter().enumerate() {
-            for key in ["warning", "fieldRef"] {
-                check::required(text(warning, key).trim(), &path.index(index).child(key), &mut errors);
-            }
+            check::required(text(warning, "warning"), &path.index(index).child("warning"), &mut errors);
+            check::required(text(warning, "fieldRef").trim(), &path.index(index).child("fieldRef"), &mut errors);
         }
         check::conditions(&new["status"], &Path::of(&["status", "conditions"]), &mut errors);
         errors
@@ -213,7 +212,7 @@ fn validate_validation(validation: &Value, environment: &mut Environment, path: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::testing::{created, errors_of, row};
+    use crate::resources::testing::{created, errors_of, messages, row};
     use serde_json::json;
 
     fn policy(more: Value) -> Value {
@@ -280,5 +279,15 @@ mod tests {
             created(&ValidatingAdmissionPolicy, policy(json!({"auditAnnotations": vec![json!({}); 200_000]})));
         object["metadata"]["name"] = json!("a".repeat(10_000_000));
         assert!(validate(&object, false).is_full());
+    }
+
+    #[test]
+    fn a_warning_may_be_blank_but_its_field_may_not() {
+        let warnings = json!([{"fieldRef": " ", "warning": " "}]);
+        let object = json!({"status": {"typeChecking": {"expressionWarnings": warnings}}});
+        assert_eq!(
+            messages(ValidatingAdmissionPolicy.validate_status_update(&object, &object)),
+            ["status.typeChecking.expressionWarnings[0].fieldRef: Required value"]
+        );
     }
 }
