@@ -76,10 +76,12 @@ impl Rows<'_> {
         let mut out = BytesMut::with_capacity(2048 + page.items.len() * 1024);
         table::write_head_with(self.version, &self.columns(), &list_body::meta(page), &mut out);
         let default = self.default_of(page)?;
-        for (at, item) in page.items.iter().enumerate() {
-            if at > 0 {
+        let order = self.order_of(page, pace).await?;
+        for (row, at) in order.into_iter().enumerate() {
+            if row > 0 {
                 out.put_u8(b',');
             }
+            let item = &page.items[at];
             pace.before(item, out.len()).await;
             self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
         }
@@ -126,6 +128,20 @@ impl Rows<'_> {
             None => self.kind.strategy.columns(),
         };
         columns.iter().map(Column::definition).collect()
+    }
+
+    /// Positions of the objects, in the order of their rows.
+    async fn order_of(&self, page: &ListPage, pace: &mut Pace) -> Result<Vec<usize>, StorageError> {
+        let mut order: Vec<usize> = (0..page.items.len()).collect();
+        if let Some(path) = self.kind.strategy.table_order() {
+            let mut keys = Vec::with_capacity(order.len());
+            for item in &page.items {
+                pace.before(item, 0).await;
+                keys.push(value::i64_at(&item.decode()?, path));
+            }
+            order.sort_by_key(|at| keys[*at]);
+        }
+        Ok(order)
     }
 
     /// Position of the object that is the default of its kind: the newest of those that are marked, and of equally old

@@ -462,6 +462,11 @@ pub trait Strategy: Send + Sync {
         None
     }
 
+    /// Path of the integer by which the rows of a Table are sorted before their names.
+    fn table_order(&self) -> Option<&'static [&'static str]> {
+        None
+    }
+
     /// True if lists mark the default object of the kind: the newest of those for which [`Self::is_marked_default`] is true.
     fn has_default(&self) -> bool {
         false

@@ -134,3 +134,19 @@ async fn the_row_of_a_pod_that_has_ended_has_the_condition_completed() {
     assert_eq!(table["rows"][1]["conditions"], completed("Failed", "The pod failed."));
     assert_eq!(table["rows"][2].get("conditions"), None);
 }
+
+#[tokio::test]
+async fn a_table_of_flow_schemas_is_sorted_by_precedence() {
+    let server = Server::start().await;
+    let schemas = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
+    for (name, precedence) in [("a", 1000), ("b", 200), ("c", 200)] {
+        let spec = json!({"priorityLevelConfiguration": {"name": "l"}, "matchingPrecedence": precedence});
+        server
+            .post(schemas, &json!({"metadata": {"name": name, "labels": {"t": "1"}}, "spec": spec}))
+            .await
+            .expect(201);
+    }
+    let table = server.get_as(&format!("{schemas}?labelSelector=t"), TABLE).await.expect(200);
+    let names: Vec<_> = table["rows"].as_array().expect("rows").iter().map(|row| &row["cells"][0]).collect();
+    assert_eq!(names, ["b", "c", "a"]);
+}

@@ -93,6 +93,10 @@ impl Strategy for FlowSchema {
         errors
     }
 
+    fn table_order(&self) -> Option<&'static [&'static str]> {
+        Some(&["spec", "matchingPrecedence"])
+    }
+
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
             Column::NAME,
