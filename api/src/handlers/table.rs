@@ -17,8 +17,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-const SCALE_COLUMNS: &[Column] =
-    &[Column::NAME, Column::new("Desired", "integer"), Column::new("Available", "integer"), Column::AGE];
+const SCALE_COLUMNS: &[Column] = &[
+    Column::new("Name", "string"),
+    Column::new("Desired", "integer"),
+    Column::new("Available", "integer"),
+    Column::AGE,
+];
 
 /// Context for generating rows.
 #[derive(Clone, Copy, Debug)]

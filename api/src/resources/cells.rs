@@ -27,10 +27,11 @@ pub(crate) fn containers(pod_spec: &Value) -> [Value; 2] {
     [join("name"), join("image")]
 }
 
-/// A map formatted as `a=b,c=d`; `<none>` if it is empty.
+/// A map formatted as `a=b,c=d`; `<none>` if it is empty. Whole pairs are sorted, so `a.b=c` comes before `a=c`.
 pub(crate) fn labels(object: &Value, key: &str) -> String {
-    let parts: Vec<String> =
+    let mut parts: Vec<String> =
         pairs(object, key).map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
+    parts.sort();
     or_none(parts.join(","))
 }
 
@@ -68,5 +69,17 @@ pub(crate) fn first_of(shown: &[String], count: usize) -> String {
     match count.saturating_sub(shown.len()) {
         0 => text,
         more => format!("{text} + {more} more..."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn labels_are_sorted_as_whole_pairs() {
+        let spec = json!({"selector": {"app": "a", "app.kubernetes.io/name": "b"}});
+        assert_eq!(labels(&spec, "selector"), "app.kubernetes.io/name=b,app=a");
     }
 }

@@ -102,6 +102,7 @@ async fn the_table_of_a_scale_has_columns_of_its_own() {
     let table = reply.expect(200);
     let columns: Vec<_> = table["columnDefinitions"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
     assert_eq!(columns, ["Name", "Desired", "Available", "Age"]);
+    assert_eq!(table["columnDefinitions"][0]["format"], "");
     assert_eq!(table["rows"][0]["cells"].as_array().unwrap()[..3], [json!("d"), json!(2), json!(0)]);
     let scale = server.get(&format!("{DEPLOYMENTS}/d/scale")).await.expect(200);
     assert_eq!(table["metadata"]["resourceVersion"], scale["metadata"]["resourceVersion"]);

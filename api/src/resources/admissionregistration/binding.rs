@@ -4,7 +4,7 @@ use super::params::{self, ParamAccess};
 use super::{CATEGORIES, GROUP, matching, name_warning, validate_name};
 use crate::registry::strategy::{Column, Cx, Hooks, KindInfo, Strategy};
 use crate::resources::lifecycle::{bump_generation, set_generation};
-use crate::resources::value::{list, name, text, texts};
+use crate::resources::value::{list, name, pairs, text, texts};
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
@@ -97,7 +97,7 @@ impl Strategy for PolicyBinding {
         let namespace = cells::or(text(reference, "namespace").to_owned(), "*");
         let shown = match text(reference, "name") {
             "" if reference["selector"].is_null() => "<unset>".to_owned(),
-            "" => cells::selector(&reference["selector"]),
+            "" => go_selector(&reference["selector"]),
             name => format!("{namespace}/{name}"),
         };
         vec![name(object).into(), text(&object["spec"], "policyName").into(), shown.into(), cells::age(object, now)]
@@ -149,6 +149,22 @@ fn validate_actions(spec: &Value, path: &Path, errors: &mut ErrorList) {
     }
 }
 
+/// A selector formatted as its Go struct, which kube-apiserver shows in this table.
+fn go_selector(selector: &Value) -> String {
+    let label = |(key, value): (&str, &Value)| format!("{key}: {},", value.as_str().unwrap_or(""));
+    let expression = |expression: &Value| {
+        let (key, operator) = (text(expression, "key"), text(expression, "operator"));
+        let values = texts(expression, "values").collect::<Vec<_>>().join(" ");
+        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
+    };
+    let labels: String = pairs(selector, "matchLabels").map(label).collect();
+    let expressions: String = list(selector, "matchExpressions").iter().map(expression).collect();
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},\
+         MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -192,6 +208,11 @@ mod tests {
         };
         assert_eq!(shown(Value::Null), "b | p | <unset> | 1s");
         assert_eq!(shown(json!({"name": "x"})), "b | p | */x | 1s");
-        assert_eq!(shown(json!({"selector": {"matchLabels": {"a": "b"}}})), "b | p | a=b | 1s");
+        let expression = json!({"key": "k", "operator": "In", "values": ["x", "y"]});
+        assert_eq!(
+            shown(json!({"selector": {"matchLabels": {"a": "b"}, "matchExpressions": [expression]}})),
+            "b | p | &LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{\
+             LabelSelectorRequirement{Key:k,Operator:In,Values:[x y],},},} | 1s"
+        );
     }
 }

@@ -119,7 +119,8 @@ impl Strategy for StorageVersionMigration {
         };
         let states =
             list(&object["status"], "conditions").iter().filter(|condition| text(condition, "status") == "True");
-        let state = states.map(|condition| text(condition, "type")).next_back().unwrap_or("Unknown");
+        let mut kinds = states.map(|condition| text(condition, "type"));
+        let state = kinds.rfind(|kind| matches!(*kind, "Running" | "Failed" | "Succeeded")).unwrap_or("Unknown");
         vec![name(object).into(), shown.into(), state.into()]
     }
 
@@ -166,5 +167,6 @@ mod tests {
         let at = "2026-01-01T00:00:01Z";
         assert_eq!(row(&StorageVersionMigration, &old, at), "a | deployments.apps | Unknown");
         assert_eq!(row(&StorageVersionMigration, &with("Running", "7"), at), "a | deployments.apps | Running");
+        assert_eq!(row(&StorageVersionMigration, &with("Other", "7"), at), "a | deployments.apps | Unknown");
     }
 }

@@ -71,7 +71,13 @@ fn of_metric(metric: &Value, status: &Value) -> String {
         }
         _ => {
             let field = if is_average { "averageValue" } else { "value" };
-            let now = if has(current, field) { amount(current, field) } else { unknown() };
+            let is_checked = is_average && matches!(key, "external" | "object");
+            let now = match has(current, field) {
+                true => amount(current, field),
+                // kube-apiserver prints Go's nil pointer unless it checks for it.
+                false if has(status, key) && !is_checked => "<nil>".to_owned(),
+                false => unknown(),
+            };
             format!("{now}/{}", amount(target, field))
         }
     };

@@ -89,3 +89,13 @@ fn a_row_shows_current_and_wanted_values() {
         "web | Deployment/web | cpu: 12%/80%, memory: <unknown>/1Gi + 2 more... | 1 | 5 | 2 | 7s"
     );
 }
+
+#[test]
+fn a_row_shows_nil_for_a_status_with_another_kind_of_value() {
+    let metric = |target: Value| json!({"type": "External", "external": {"target": target}});
+    let status = json!({"type": "External", "external": {"current": {}}});
+    let object = json!({"spec": {"metrics": [metric(json!({"value": "5"})), metric(json!({"averageValue": "5"}))]},
+        "status": {"currentMetrics": [status, status]}});
+    let shown = row(&HorizontalPodAutoscaler, &object, "2026-01-01T00:00:07Z");
+    assert!(shown.contains("<nil>/5, <unknown>/5 (avg)"), "{shown}");
+}
