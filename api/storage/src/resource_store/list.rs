@@ -149,9 +149,14 @@ impl ResourceStore {
             }
             page.items.push(Arc::clone(object));
             if query.limit > 0 && page.items.len() == query.limit {
-                let remaining = if everything { objects.count() } else { usize::from(objects.next().is_some()) };
+                // With selectors the number is not reported, so one object is enough.
+                let mut remaining = i64::from(objects.next().is_some());
+                while everything && remaining > 0 && objects.next().is_some() {
+                    count_visit(&query.scope.predicate, &mut visits).await;
+                    remaining += 1;
+                }
                 if remaining > 0 {
-                    self.finish(query, &mut page, object.key(), remaining as i64);
+                    self.finish(query, &mut page, object.key(), remaining);
                 }
                 break;
             }

@@ -70,6 +70,11 @@ async fn a_long_list_yields_to_other_tasks() {
         }
         assert_eq!(pauses, turns, "{objects} more objects, {conditions} conditions");
     }
+    // A short page counts all remaining objects.
+    let mut page =
+        std::pin::pin!(nodes.list(ListOptions { limit: 1, revision: ListRevision::Any, ..Default::default() }));
+    assert!(futures::poll!(&mut page).is_pending());
+    assert_eq!(page.await.expect("a page").remaining_item_count, Some(list::TURN_OBJECTS as i64 + 19));
 }
 
 #[tokio::test(start_paused = true)]
