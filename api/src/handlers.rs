@@ -371,32 +371,22 @@ impl Call<'_> {
 
 /// An error response in a media type that the client accepts.
 pub(crate) fn reject(query: &Query, headers: &HeaderMap, status: &Status) -> Response<Body> {
-    let mut response = respond::status(status);
     let json = status.to_json();
     let pretty = pretty::wanted(query, headers);
-    let body = match negotiate::error_encoding(headers) {
+    let (media_type, body) = match negotiate::error_encoding(headers) {
         negotiate::Encoding::Yaml => match api_machinery::codec::json_to_yaml(&json) {
-            Ok(yaml) => {
-                let yaml_type = HeaderValue::from_static("application/yaml");
-                response.headers_mut().insert(::http::header::CONTENT_TYPE, yaml_type);
-                yaml
-            }
-            Err(_) => json,
+            Ok(yaml) => (HeaderValue::from_static("application/yaml"), yaml),
+            Err(_) => (respond::JSON, json),
         },
         negotiate::Encoding::Protobuf => match protobuf::from_json(&json) {
-            Ok(bytes) => {
-                let media_type = HeaderValue::from_static(negotiate::Encoding::Protobuf.content_type());
-                response.headers_mut().insert(::http::header::CONTENT_TYPE, media_type);
-                bytes
-            }
-            Err(_) => json,
+            Ok(bytes) => (HeaderValue::from_static(negotiate::Encoding::Protobuf.content_type()), bytes),
+            Err(_) => (respond::JSON, json),
         },
         // kube-apiserver also indents errors for clients that accept none of its media types.
-        _ if pretty || negotiate::output(headers).is_err() => pretty::indent(&json),
-        _ => [&json[..], b"\n"].concat().into(),
+        _ if pretty || negotiate::output(headers).is_err() => (respond::JSON, pretty::indent(&json)),
+        _ => (respond::JSON, [&json[..], b"\n"].concat().into()),
     };
-    *response.body_mut() = Body::full(body);
-    response
+    respond::encoded_status(status, media_type, body)
 }
 
 /// 404 for an API group that is not served.

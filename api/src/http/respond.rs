@@ -16,8 +16,13 @@ const USUAL_HEADERS: usize = 7;
 
 /// A response with a [`Status`], its code, and `Retry-After` if the status has a delay.
 pub fn status(status: &Status) -> Response<Body> {
+    encoded_status(status, JSON, status.to_json())
+}
+
+/// As [`status`], for a status that is already encoded.
+pub fn encoded_status(status: &Status, media_type: HeaderValue, bytes: Bytes) -> Response<Body> {
     let code = StatusCode::from_u16(status.http_code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = json(code, status.to_json());
+    let mut response = with_type(code, media_type, bytes);
     if let Some(seconds) = status.retry_after_seconds() {
         response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
