@@ -10,6 +10,9 @@ use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::field::ERRORS_BYTES_MAX;
+use crate::message::{PART_BYTES_MAX, cut};
+
 pub use constructors::{Attributes, Expired};
 pub use text::OPTIMISTIC_LOCK_ERROR;
 
@@ -19,6 +22,9 @@ pub const FAILURE: &str = "Failure";
 pub const SUCCESS: &str = "Success";
 /// Reason of the [`Cause`] in a 403 of a server above `--max-stored-bytes`. Kubernetes does not have it.
 pub const STORED_BYTES_EXCEEDED: &str = "StoredBytesExceeded";
+
+/// Maximum length of the message of a status. A longer one is cut. The longest list of validation errors fits.
+const MESSAGE_BYTES_MAX: usize = 2 * ERRORS_BYTES_MAX;
 
 /// Values of `reason`, each with its HTTP code.
 pub mod reason {
@@ -82,6 +88,13 @@ pub struct Cause {
     /// Path of the field.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub field: String,
+}
+
+impl Cause {
+    fn cut(&mut self) {
+        cut(&mut self.message, ERRORS_BYTES_MAX);
+        cut(&mut self.field, PART_BYTES_MAX);
+    }
 }
 
 /// Object and causes that a status refers to.
@@ -150,10 +163,12 @@ impl Serialize for Status {
 impl Status {
     /// An error without details.
     pub fn failure(code: u16, reason: &str, message: impl Into<String>) -> Status {
+        let mut message: String = message.into();
+        cut(&mut message, MESSAGE_BYTES_MAX);
         Status {
             metadata: ListMeta::default(),
             status: FAILURE.into(),
-            message: message.into(),
+            message,
             reason: reason.into(),
             details: None,
             code,
@@ -165,7 +180,9 @@ impl Status {
         Status { status: SUCCESS.into(), details: Some(Box::new(details)), ..Status::failure(0, "", "") }
     }
 
-    pub fn with_details(mut self, details: Details) -> Status {
+    pub fn with_details(mut self, mut details: Details) -> Status {
+        cut(&mut details.name, PART_BYTES_MAX);
+        details.causes.iter_mut().for_each(Cause::cut);
         self.details = Some(Box::new(details));
         self
     }
@@ -177,7 +194,8 @@ impl Status {
     }
 
     /// Adds a cause.
-    pub fn with_cause(mut self, cause: Cause) -> Status {
+    pub fn with_cause(mut self, mut cause: Cause) -> Status {
+        cause.cut();
         self.details.get_or_insert_default().causes.push(cause);
         self
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 
 use super::Path;
-use crate::gotext::quote;
+use crate::message::{PART_BYTES_MAX, quote, shortened};
 use crate::value::encoded_bytes;
 
 /// Type of a validation error; reported as the `reason` of a status cause.
@@ -183,7 +183,12 @@ impl Error {
         self.path.len() + self.detail.len() + value
     }
 
-    /// The message without the path, as in a status cause.
+    /// The path as in a status cause. A very long one is cut.
+    pub(super) fn field(&self) -> String {
+        shortened(&self.path, PART_BYTES_MAX)
+    }
+
+    /// The message without the path, as in a status cause. A very long value or explanation is cut.
     pub fn body(&self) -> String {
         let mut body = String::from(self.kind.text());
         if let Some(value) = &self.bad_value
@@ -191,14 +196,14 @@ impl Error {
         {
             body.push_str(": ");
             match (&self.shown, value) {
-                (Some(shown), _) => body.push_str(shown),
+                (Some(shown), _) => body.push_str(&shortened(shown, PART_BYTES_MAX)),
                 (None, Value::String(text)) => body.push_str(&quote(text)),
-                (None, other) => body.push_str(&other.to_string()),
+                (None, other) => body.push_str(&shortened(other, PART_BYTES_MAX)),
             }
         }
         if !self.detail.is_empty() {
             body.push_str(": ");
-            body.push_str(&self.detail);
+            body.push_str(&shortened(&self.detail, PART_BYTES_MAX));
         }
         body
     }
@@ -206,7 +211,7 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.body())
+        write!(f, "{}: {}", self.field(), self.body())
     }
 }
 
@@ -251,6 +256,22 @@ mod tests {
         ];
         for (error, want) in cases {
             assert_eq!(error.to_string(), want);
+        }
+    }
+
+    #[test]
+    fn each_long_part_of_an_error_is_cut() {
+        let (path, long) = (Path::root("a"), "\u{1}".repeat(PART_BYTES_MAX));
+        for error in [
+            Error::invalid(&path.key(long.as_str()), 1, "bad"),
+            Error::invalid(&path, long.as_str(), "bad"),
+            Error::invalid(&path, json!([long]), "bad"),
+            Error::invalid(&path, 1, "bad").shown(long.clone()),
+            Error::invalid(&path, "bad", long.as_str()),
+        ] {
+            let message = error.to_string();
+            assert!(Value::from(message.as_str()).to_string().len() < PART_BYTES_MAX + 100);
+            assert!(message.contains("...TRUNCATED") && message.contains("bad"));
         }
     }
 }

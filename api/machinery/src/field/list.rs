@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 
 use super::Error;
+use crate::message::json_bytes;
 use crate::status::Cause;
 
 /// Maximum number of errors that are reported for one object; further ones are dropped.
 pub const ERRORS_MAX: usize = 1_000;
 /// Approximate limit on the total length of the messages for one object. It is needed because errors repeat invalid values,
-/// so a few can be larger than the object. Further errors are dropped; the first one is always complete.
+/// so a few can be larger than the object. Further errors are dropped.
 pub const ERRORS_BYTES_MAX: usize = 1024 * 1024;
 
 /// Validation errors of one object, in the order found, up to the limits.
@@ -74,21 +75,24 @@ impl ErrorList {
         self.errors.iter().filter(|error| seen.insert(error.to_string())).chain(&self.warnings).cloned().collect()
     }
 
-    /// Each error as a cause of status Invalid.
+    /// The errors as causes of status Invalid. The limit applies again, because escapes can make them six times as long.
     pub fn causes(&self) -> Vec<Cause> {
-        self.errors
-            .iter()
-            .map(|error| Cause {
-                reason: error.kind.reason().to_string(),
-                message: error.body(),
-                field: error.path.clone(),
-            })
-            .collect()
+        let (mut causes, mut bytes) = (Vec::new(), 0);
+        for error in &self.errors {
+            if bytes >= ERRORS_BYTES_MAX {
+                break;
+            }
+            let cause = Cause { reason: error.kind.reason().to_string(), message: error.body(), field: error.field() };
+            bytes += json_bytes(&cause.message) + json_bytes(&cause.field);
+            causes.push(cause);
+        }
+        causes
     }
 
     /// All distinct messages as one text, in brackets if there are several. `None` if the list is empty.
     pub fn aggregate(&self) -> Option<String> {
-        let messages: Vec<String> = self.errors.iter().map(Error::to_string).collect();
+        let messages: Vec<String> =
+            self.causes().iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         let mut seen = HashSet::new();
         let distinct: Vec<&str> = messages.iter().map(String::as_str).filter(|message| seen.insert(*message)).collect();
         match distinct[..] {
@@ -170,5 +174,13 @@ mod tests {
         let value = "x".repeat(ERRORS_BYTES_MAX / 4);
         let large: ErrorList = (0..100).map(|_| Error::invalid(&path, value.as_str(), "")).collect();
         assert!(large.is_full() && large.len() == 4);
+    }
+
+    #[test]
+    fn escapes_count_toward_the_size_of_the_reported_errors() {
+        let (path, value) = (Path::root("a"), "\u{1}".repeat(ERRORS_BYTES_MAX / 50));
+        let list: ErrorList = (0..20).map(|index| Error::invalid(&path.index(index), value.as_str(), "")).collect();
+        assert_eq!((list.len(), list.causes().len()), (20, 10));
+        assert!(list.aggregate().unwrap().len() < ERRORS_BYTES_MAX);
     }
 }

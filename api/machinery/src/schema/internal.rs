@@ -2,13 +2,18 @@
 //! the order of the type, including absent ones.
 
 use std::borrow::Cow;
+use std::fmt::{self, Write};
 
 use serde_json::Value;
 
 use super::{Definition, Field, Scalar, Schema, Shape};
+use crate::message::shortened;
 
 /// Fields and items that are printed of one value. The rest is omitted: a volume of 30 bytes prints as 30 fields.
 const NODES_MAX: usize = 100_000;
+/// Total length of the printed texts of one value, including escapes. Further texts are cut. It is above the size of a stored
+/// object, so that a diff finds a change at the end of one.
+const TEXTS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Packages that are searched first for a type without a package.
 const CORE: &str = "io.k8s.api.core.v1.";
 /// Types of this package are printed as in JSON.
@@ -47,9 +52,9 @@ impl Schema {
 
 /// Converts a value of a named type to a tree for printing.
 fn node(kind: &str, value: &Value) -> Node {
-    let mut printer = Printer { schema: Schema::built_in(), nodes_left: NODES_MAX };
+    let mut printer = Printer { schema: Schema::built_in(), nodes_left: NODES_MAX, bytes_left: TEXTS_BYTES_MAX };
     let name = kind.trim_start_matches(['*', '[', ']']);
-    let Some(definition) = printer.schema.internal(name) else { return escaped(value) };
+    let Some(definition) = printer.schema.internal(name) else { return Node::Text(printer.json(value)) };
     match value.as_array() {
         Some(items) if !items.is_empty() => printer.list(items, |printer, item| printer.fields(definition, item)),
         _ if value.is_null() && name == kind => printer.fields(definition, value),
@@ -62,6 +67,8 @@ struct Printer<'s> {
     schema: &'s Schema,
     /// Number of nodes that may still be created.
     nodes_left: usize,
+    /// Length of the texts that may still be printed.
+    bytes_left: usize,
 }
 
 impl Printer<'_> {
@@ -91,33 +98,31 @@ impl Printer<'_> {
 
     fn field(&mut self, field: &Field, value: &Value) -> Node {
         self.nodes_left = self.nodes_left.saturating_sub(1);
-        let or = |zero: &str| if value.is_null() { Node::Text(zero.to_owned()) } else { escaped(value) };
         match &field.shape {
             Shape::List(item) => match value.as_array().filter(|items| !items.is_empty()) {
                 Some(items) => self.list(items, |printer, value| printer.field(item, value)),
-                None => or("null"),
+                None => self.or(value, "null"),
             },
             Shape::Map(of) => match value.as_object().filter(|entries| !entries.is_empty()) {
                 Some(entries) => {
                     let entry = |(key, value): (&String, &Value)| {
-                        (self.nodes_left > 0).then(|| (Value::from(key.as_str()), self.field(of, value)))
+                        (self.nodes_left > 0).then(|| (self.json(&Value::from(key.as_str())), self.field(of, value)))
                     };
-                    let entries = entries.iter().map_while(entry);
-                    Node::Fields(entries.map(|(key, value)| (escaped_text(&key), value)).collect())
+                    Node::Fields(entries.iter().map_while(entry).collect())
                 }
-                None => or("null"),
+                None => self.or(value, "null"),
             },
-            _ if field.pointer && value.is_null() => or("null"),
-            Shape::String => or("\"\""),
-            Shape::Boolean => or("false"),
-            Shape::Int32 | Shape::Int64 | Shape::Double => or("0"),
-            Shape::Bytes | Shape::Any => or("null"),
+            _ if field.pointer && value.is_null() => self.or(value, "null"),
+            Shape::String => self.or(value, "\"\""),
+            Shape::Boolean => self.or(value, "false"),
+            Shape::Int32 | Shape::Int64 | Shape::Double => self.or(value, "0"),
+            Shape::Bytes | Shape::Any => self.or(value, "null"),
             Shape::Ref(index) => {
                 let definition = self.schema.at(*index);
                 match definition.scalar {
-                    Some(Scalar::Quantity) => or("\"0\""),
-                    Some(Scalar::IntOrString) => or("0"),
-                    Some(_) => or("null"),
+                    Some(Scalar::Quantity) => self.or(value, "\"0\""),
+                    Some(Scalar::IntOrString) => self.or(value, "0"),
+                    Some(_) => self.or(value, "null"),
                     None => self.fields(definition, value),
                 }
             }
@@ -127,20 +132,29 @@ impl Printer<'_> {
     fn list(&mut self, items: &[Value], mut item: impl FnMut(&mut Self, &Value) -> Node) -> Node {
         Node::List(items.iter().map_while(|value| (self.nodes_left > 0).then(|| item(self, value))).collect())
     }
-}
 
-/// JSON as Go's encoder writes it, with escaped HTML characters.
-fn escaped(value: &Value) -> Node {
-    Node::Text(escaped_text(value))
-}
-
-fn escaped_text(value: &Value) -> String {
-    let text = value.to_string();
-    if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
-        return text;
+    /// A value as JSON, or `zero` if it is absent.
+    fn or(&mut self, value: &Value, zero: &str) -> Node {
+        Node::Text(if value.is_null() { zero.to_owned() } else { self.json(value) })
     }
-    let with = [("<", "\\u003c"), (">", "\\u003e"), ("&", "\\u0026"), ("\u{2028}", "\\u2028"), ("\u{2029}", "\\u2029")];
-    with.into_iter().fold(text, |text, (from, to)| text.replace(from, to))
+
+    /// JSON as Go's encoder writes it, as far as it fits.
+    fn json(&mut self, value: &Value) -> String {
+        let text = shortened(HtmlEscaped(shortened(value, self.bytes_left)), self.bytes_left);
+        self.bytes_left = self.bytes_left.saturating_sub(text.len());
+        text
+    }
+}
+
+struct HtmlEscaped(String);
+
+impl fmt::Display for HtmlEscaped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.chars().try_for_each(|character| match character {
+            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => write!(f, "\\u{:04x}", u32::from(character)),
+            _ => f.write_char(character),
+        })
+    }
 }
 
 impl Node {
@@ -210,6 +224,13 @@ mod tests {
         let shown = Schema::internal_line("[]Volume", &volumes);
         assert!(shown.contains(r#"{"Name":"100","#) && shown.ends_with(']'));
         assert!(shown.matches("null").count() <= NODES_MAX);
+    }
+
+    #[test]
+    fn long_texts_are_cut() {
+        let long = "<".repeat(TEXTS_BYTES_MAX / 10);
+        let shown = Schema::internal_lines("Capabilities", &json!({"add": [long, long, long]}));
+        assert!(shown.len() < TEXTS_BYTES_MAX + 100);
     }
 
     #[test]

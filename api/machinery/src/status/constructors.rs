@@ -5,8 +5,8 @@ use std::fmt::Display;
 use super::text;
 use super::{Cause, Details, Status, reason};
 use crate::field::ErrorList;
-use crate::gotext::quote;
 use crate::gvk::{GroupKind, GroupResource};
+use crate::message::quote;
 
 /// Attributes of a request, for the message of an authorization error.
 #[derive(Clone, Copy, Debug, Default)]

@@ -100,3 +100,19 @@ fn error_messages_are_those_of_kube_apiserver() {
         assert_eq!(status.message, want);
     }
 }
+
+#[test]
+fn long_texts_of_a_status_are_cut() {
+    let long = "\u{1}".repeat(ERRORS_BYTES_MAX);
+    let causes = vec![Cause { field: long.clone(), ..Cause::default() }];
+    for status in [
+        Status::bad_request(long.as_str()),
+        Status::internal_error(&long),
+        Status::bad_request("").with_details(Details { causes, ..Details::default() }),
+    ] {
+        assert!(status.to_json().len() < 4 * ERRORS_BYTES_MAX);
+    }
+    let status = Status::forbidden(PODS, &long, "no");
+    assert!(status.message.ends_with("...TRUNCATED is forbidden: no"));
+    assert!(status.to_json().len() < ERRORS_BYTES_MAX);
+}

@@ -139,3 +139,19 @@ async fn short_bodies_with_many_maps_or_in_yaml_take_turns() {
         assert!(polls >= REQUESTS, "{media_type}: {polls} polls");
     }
 }
+
+#[tokio::test]
+async fn the_error_for_a_copied_long_value_is_limited() {
+    let server = Server::start().await;
+    let jobs = "/apis/batch/v1/namespaces/default/jobs";
+    let container = json!({"name": "c", "image": "i", "args": ["<".repeat(200_000)]});
+    let spec = json!({"suspend": true, "template": {"spec": {"restartPolicy": "Never", "containers": [container]}}});
+    server.post(jobs, &json!({"metadata": {"name": "j"}, "spec": spec})).await.expect(201);
+    let args = "/spec/template/spec/containers/0/args";
+    let copy = json!([{"op": "copy", "from": format!("{args}/0"), "path": format!("{args}/-")}]);
+    let reply = server.patch(&format!("{jobs}/j"), "json-patch", &copy).await;
+    assert!(reply.bytes.len() < 1 << 20, "{} bytes", reply.bytes.len());
+    let (code, _, message) = reply.rejection();
+    assert_eq!(code, 422);
+    assert!(message.contains("...TRUNCATED: field is immutable"));
+}
