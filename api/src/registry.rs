@@ -15,6 +15,7 @@ pub mod form;
 mod info;
 pub mod kind;
 pub(crate) mod lane;
+mod list;
 pub(crate) mod memory;
 pub mod metadata;
 pub mod options;

@@ -13,7 +13,7 @@ use crate::registry::{Kind, Object, Registry};
 use api_machinery::codec::NESTING_DEPTH_MAX;
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
-use api_storage::{ListPage, Predicate, Stored};
+use api_storage::{ListPage, Stored};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -149,20 +149,9 @@ impl Registry {
         }
     }
 
-    /// As [`Self::show`], for a page. Keeps the converted objects that `selected` matches.
-    pub(crate) async fn show_page(
-        &self,
-        user: &UserInfo,
-        kind: &Kind,
-        page: &mut ListPage,
-        selected: &Predicate,
-    ) -> Result<(), Status> {
-        self.show_all(user, Caller::Request, kind, &mut page.items).await?;
-        if !selected.matches_all() {
-            page.retain(selected).await;
-            page.remaining_item_count = None;
-        }
-        Ok(())
+    /// As [`Self::show`], for a page.
+    pub(crate) async fn show_page(&self, user: &UserInfo, kind: &Kind, page: &mut ListPage) -> Result<(), Status> {
+        self.show_all(user, Caller::Request, kind, &mut page.items).await
     }
 
     /// As [`Self::show`], for the events of a watch. Watches have no seats and all get an event at the same time. So they take

@@ -24,11 +24,11 @@ impl Call<'_> {
     pub(super) async fn list(&self) -> Result<Response<Body>, Status> {
         let output = self.output()?;
         let options = self.list_options()?;
-        let mut page = self.kind.store()?.list(options).await.map_err(|error| self.kind.status(&error, ""))?;
-        let _counted = WorkingBytes::new(self.cx.connection.as_deref(), page.kept_bytes());
-        let selected = self.custom_predicate()?;
-        if !matches!(output.view, View::PartialList(_)) || !selected.matches_all() {
-            self.registry().show_page(&self.cx.user, self.kind, &mut page, &selected).await?;
+        let (selected, connection) = (self.custom_predicate()?, self.cx.connection.as_deref());
+        let mut page = self.registry().list_page(&self.cx.user, connection, self.kind, options, &selected).await?;
+        let _counted = WorkingBytes::new(connection, page.kept_bytes());
+        if !matches!(output.view, View::PartialList(_)) {
+            self.registry().show_page(&self.cx.user, self.kind, &mut page).await?;
         }
         self.page(output, page).await
     }

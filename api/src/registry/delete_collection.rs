@@ -32,7 +32,6 @@ impl Registry {
         selected: &Predicate,
         options: &DeleteOptions,
     ) -> Result<ListPage, Status> {
-        let store = kind.store()?;
         let connection = cx.request.and_then(|request| request.connection.as_deref());
         let is_limited = list.limit > 0;
         let mut list = ListOptions { limit: if is_limited { list.limit } else { PAGE_OBJECTS }, ..list };
@@ -40,9 +39,9 @@ impl Registry {
         let delete_pages = async {
             let (mut deleted, counted) = (Vec::new(), WorkingBytes::new(connection, 0));
             loop {
-                let mut page = store.list(list.clone()).await.map_err(|error| kind.status(&error, ""))?;
+                let mut page = self.list_page(cx.user, connection, kind, list.clone(), selected).await?;
                 counted.add(page.kept_bytes());
-                self.show_page(cx.user, kind, &mut page, selected).await?;
+                self.show_page(cx.user, kind, &mut page).await?;
                 for item in &page.items {
                     if deletions.len() >= DELETIONS_MAX {
                         deletions.next().await.unwrap_or(Ok(()))?;

@@ -2,6 +2,7 @@
 
 mod conversion;
 mod limits;
+mod paging;
 
 use super::watches::Events;
 use super::{Reply, Server};

@@ -9,6 +9,7 @@ use crate::options::{ListOptions, ListPage, ListRevision};
 use crate::predicate::Predicate;
 use crate::scope::Scope;
 use crate::store_ops::{after, bounds, header_revision, range_request, starting_at, successor};
+use crate::stored::Stored;
 use bytes::Bytes;
 use std::sync::Arc;
 use store_types::KeyRange;
@@ -67,6 +68,11 @@ impl ResourceStore {
             return Ok(self.page_of_snapshot(&query, &snapshot).await);
         }
         self.page_of_store(&query).await
+    }
+
+    /// The token that continues a list after `last`, for callers that end a page themselves.
+    pub fn token_after(&self, options: &ListOptions, revision: i64, last: &Stored) -> Result<String, StorageError> {
+        Ok(self.token(&self.query(options)?, revision, successor(last.key())))
     }
 
     fn query<'a>(&self, options: &'a ListOptions) -> Result<Query<'a>, StorageError> {
