@@ -17,8 +17,9 @@ use crate::probe::{Bug, planted};
 const HISTORY_BYTES_MAX: usize = 16 << 20;
 /// Revisions of this history, since small changes take memory beyond their bytes.
 const HISTORY_REVISIONS_MAX: usize = 65_536;
-/// Longest directory whose watchers are found by a lookup. Those of longer ones are compared with every changed key.
-const DIRECTORY_BYTES_MAX: usize = 512;
+/// Maximum number of slashes in a directory whose watchers are found by a lookup. Those of deeper ones are compared with every changed
+/// key. Clients of an API server can choose the length of a directory, but not its depth.
+const DIRECTORY_DEPTH_MAX: usize = 16;
 /// Concurrent reads of older history per queue; further ones wait. Any user of an API server can open thousands of such watches.
 const OLDER_READS_MAX: usize = 8;
 
@@ -274,7 +275,7 @@ impl Inner {
 
     fn mark(&mut self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
         let key = &change.kv().key;
-        let directories = (1..key.len().min(DIRECTORY_BYTES_MAX + 1)).filter(|end| key[end - 1] == b'/');
+        let directories = directory_ends(key).filter(|end| *end < key.len());
         let found = directories.chain([key.len()]).filter_map(|end| self.keys.get(&key[..end]));
         let candidates = found.chain([&self.ranges]).flat_map(BTreeMap::values);
         let mut behind = Vec::new();
@@ -331,8 +332,13 @@ impl Subscription {
 fn lookup_key(range: &KeyRange) -> Option<&Bytes> {
     let start = range.start();
     let is_directory =
-        || start.ends_with(b"/") && start.len() <= DIRECTORY_BYTES_MAX && *range == KeyRange::prefix(start.clone());
+        || directory_ends(start).any(|end| end == start.len()) && *range == KeyRange::prefix(start.clone());
     (matches!(range, KeyRange::One(_)) || is_directory()).then_some(start)
+}
+
+/// The lengths of the prefixes of `key` that end with a slash, up to [`DIRECTORY_DEPTH_MAX`].
+fn directory_ends(key: &[u8]) -> impl Iterator<Item = usize> {
+    (1..=key.len()).filter(move |end| key[end - 1] == b'/').take(DIRECTORY_DEPTH_MAX)
 }
 
 fn split_by_revision(changes: Vec<Change>) -> impl Iterator<Item = RevisionChanges> {
@@ -366,9 +372,9 @@ mod tests {
 
     #[test]
     fn a_change_marks_exactly_the_watchers_whose_range_has_its_key() {
-        let long = |bytes: usize| "/".repeat(bytes);
+        let deep = |slashes: usize| "/".repeat(slashes);
         let names = ["/", "/a", "/a/", "/a/b", "/a/b/", "/a/b/c", "/a0", "/ab/c"].map(String::from);
-        let names = names.into_iter().chain([0, 1, 2].map(|more| long(DIRECTORY_BYTES_MAX + more)));
+        let names = names.into_iter().chain([0, 1, 2].map(|more| deep(DIRECTORY_DEPTH_MAX + more)));
         let keys: Vec<Bytes> = names.map(Bytes::from).collect();
         let ranges = keys.iter().flat_map(|key| {
             let beyond = KeyRange::HalfOpen { start: key.clone(), end: "/b".into() };
@@ -387,6 +393,19 @@ mod tests {
             hub.unregister(one);
         }
         assert_eq!(hub.watchers(), (0, 0));
+    }
+
+    #[test]
+    fn watchers_of_long_namespaces_and_names_are_found_by_a_lookup() {
+        let directory = format!("/registry/pods/{}/", "a".repeat(1_000));
+        let key = Bytes::from(format!("{directory}{}", "b".repeat(1_000)));
+        let (hub, group) = (Hub::new(1), Arc::new(WatcherGroup::default()));
+        let ranges = [KeyRange::prefix(directory.into()), KeyRange::One(key.clone())];
+        let subscriptions = ranges.map(|range| hub.register(range, 0, &group).0);
+        assert!(hub.inner.lock().ranges.is_empty());
+        let event = Event { kv: Some(KeyValue { key, ..Default::default() }), ..Default::default() };
+        hub.announce(vec![Change { revision: Revision::new(2, 0), event, previous: None }]);
+        assert_eq!(subscriptions.map(|one| hub.take_pending(&one)), [2, 2]);
     }
 
     #[test]
