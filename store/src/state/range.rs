@@ -9,7 +9,8 @@ use store_types::etcdserverpb as pb;
 
 use super::{State, backend_error};
 
-/// Keys chosen before the lock is released for others.
+/// Keys chosen before the lock is released for others. Ranges with more are read on a thread for blocking work, even with a small
+/// limit, because the response counts all keys.
 const CHOOSE_KEYS_MAX: usize = 2_000;
 /// Ranges that may be larger than this are read on a thread for blocking work, so that requests behind them do not wait.
 const INLINE_KEYS_MAX: usize = 64;
@@ -22,8 +23,10 @@ impl State {
     /// Reads the local state. For a linearizable read, the caller has waited until it is current.
     pub(crate) async fn range(self: &Arc<Self>, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         let small = request.range_end.is_empty() || (1..=INLINE_KEYS_MAX as i64).contains(&request.limit);
-        if small && !request.count_only {
-            let plan = self.choose_now(&request)?;
+        if small
+            && !request.count_only
+            && let Some(plan) = self.choose_in_one_step(&request)?
+        {
             // If the values are too large, compacted or unreadable, `range_now` below reads again and reports any error.
             if let Ok(response) = plan.fetch(&Inline(&*self.generation())) {
                 return Ok(response);
@@ -67,6 +70,15 @@ impl State {
                 }
             }
         }
+    }
+
+    /// As [`Self::choose_now`], but `None` if the range has more than [`CHOOSE_KEYS_MAX`] keys.
+    fn choose_in_one_step(&self, request: &pb::RangeRequest) -> Result<Option<RangePlan>> {
+        store_mvcc::check::range(request)?;
+        let mvcc = self.mvcc();
+        let mut plan = mvcc.plan_range(request)?;
+        let is_complete = plan.choose(&mvcc, CHOOSE_KEYS_MAX)?;
+        Ok(is_complete.then_some(plan))
     }
 
     /// Reads the rows that `plan` has selected from the database.

@@ -87,3 +87,22 @@ fn a_few_large_values_are_read_on_a_thread_for_blocking_work() {
         assert_eq!(large.await.unwrap().kvs.len(), 10);
     });
 }
+
+#[test]
+fn many_keys_are_counted_on_a_thread_for_blocking_work_even_with_a_small_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = Arc::new(open(folder.path()));
+    put_and_compact(&state, (0..2_500).map(|number| format!("k{number}")));
+    let range = RangeRequest { key: "k".into(), range_end: "l".into(), limit: 1, ..Default::default() };
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+    runtime.block_on(async {
+        // Occupies the only thread until the sender is dropped.
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
+        drop(tokio::task::spawn_blocking(move || released.recv()));
+        let mut read = Box::pin(state.range(range));
+        assert!(read.as_mut().now_or_never().is_none());
+        drop(release);
+        let response = read.await.unwrap();
+        assert_eq!((response.kvs.len(), response.count), (1, 2_500));
+    });
+}
