@@ -5,7 +5,7 @@ use crate::auth::authz::rule::ITEM_BYTES;
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
 use serde::Deserialize;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -317,17 +317,18 @@ impl Policy {
 
     /// An error for each role that is bound to the user but does not exist, up to [`MISSING_MAX`].
     fn missing(&self, user: &UserInfo, namespace: &str) -> Vec<String> {
-        let mut errors: Vec<String> = Vec::new();
-        for (scope, held) in self.held(user, namespace) {
-            let role = &held.bound.binding.role_ref;
-            if errors.len() < MISSING_MAX && self.rules_of(role, scope).is_none() {
-                let error = missing(role);
-                if !errors.contains(&error) {
-                    errors.push(error);
-                }
-            }
-        }
-        errors
+        self.missing_refs(user, namespace).into_iter().map(missing).collect()
+    }
+
+    /// The distinct roles of [`Self::missing`]. An access review can repeat a group thousands of times.
+    fn missing_refs<'a>(&'a self, user: &'a UserInfo, namespace: &'a str) -> Vec<&'a RoleRef> {
+        let mut seen = HashSet::new();
+        self.held(user, namespace)
+            .map(|(scope, held)| (scope, &held.bound.binding.role_ref))
+            .filter_map(|(scope, role)| self.role(role, scope).is_none().then_some(role))
+            .filter(|&role| seen.insert((role.kind == "Role", role.name.as_str())))
+            .take(MISSING_MAX)
+            .collect()
     }
 
     /// The bindings of the user and its groups at the cluster scope and in the namespace, each with its own namespace.
@@ -428,6 +429,19 @@ mod tests {
         list.slots[998].0 = 300;
         list.remove(&bound(300));
         assert_eq!([1, 300, 998].map(|at| list.slots[at].1.is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn a_missing_role_is_formatted_once_for_repeated_groups_and_bindings() {
+        let mut policy = Policy::default();
+        for (name, kind) in [("a", "Role"), ("b", "ClusterRole"), ("c", "Role")] {
+            let role_ref = RoleRef { kind: kind.into(), name: "gone".into(), ..RoleRef::default() };
+            let subject = Subject { kind: "Group".into(), name: "g".into(), ..Subject::default() };
+            policy.set_binding("n", name, Binding { role_ref, subjects: vec![subject] });
+        }
+        let user = UserInfo::new("jane", ["g"; 100]);
+        let kinds: Vec<&str> = policy.missing_refs(&user, "n").into_iter().map(|role| role.kind.as_str()).collect();
+        assert_eq!(kinds, ["Role", "ClusterRole"]);
     }
 
     #[test]
