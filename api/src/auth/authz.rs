@@ -135,7 +135,10 @@ impl Authorizer {
     }
 
     fn is_slow(&self, attributes: &Attributes<'_>) -> bool {
-        !attributes.user.in_group(MASTERS) && self.policy.read().is_slow(attributes.user, attributes.namespace)
+        let user = attributes.user;
+        // The Node authorizer also runs for a node that an access review puts into `system:masters`.
+        self.nodes().zip(user.node_name()).is_some_and(|(nodes, node)| nodes.is_slow(node, attributes))
+            || (!user.in_group(MASTERS) && self.policy.read().is_slow(user, attributes.namespace))
     }
 
     /// Lets the slow decisions of a caller continue one by one, and other tasks run between them.
@@ -152,6 +155,10 @@ impl Authorizer {
             return Ok(());
         }
         nodes.catch_up(attributes).await;
+        // All decisions that have waited for the cache continue at the same time.
+        if self.is_slow(attributes) {
+            self.wait_for_turn(attributes.caller).await;
+        }
         if nodes.find_relation(node, attributes).await { Ok(()) } else { Err(denial) }
     }
 

@@ -23,6 +23,8 @@ pub(crate) use pods::MIRROR_ANNOTATION;
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Maximum time to wait for the newest pods before a request of a node is denied.
 const CATCH_UP_SECONDS_MAX: u64 = 3;
+/// Pods of a node above which decisions about it take turns. A kubelet runs 110 by default, but a tenant can bind any number to it.
+const BRIEF_PODS_MAX: usize = 1_000;
 
 /// Authorizes requests of nodes.
 #[derive(Debug)]
@@ -51,6 +53,11 @@ impl NodeAuthorizer {
     /// An authorizer that reads the pods and volumes of the nodes from this storage. `rules` are those of the ClusterRole `system:node`.
     pub fn new(storage: &Storage, rules: Vec<Rule>) -> Self {
         Self { pods: Pods::new(storage), volumes: Volumes::new(storage), rules }
+    }
+
+    /// True if a decision may scan more than [`BRIEF_PODS_MAX`] pods. Heartbeats scan none.
+    pub(super) fn is_slow(&self, node: &str, attributes: &Attributes<'_>) -> bool {
+        !matches!(attributes.resource, "leases" | "nodes") && self.pods.count(node) > BRIEF_PODS_MAX
     }
 
     /// Decodes the node's new pods in the cache, and if necessary its changed ones. Returns true if the request is then allowed.

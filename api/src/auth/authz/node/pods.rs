@@ -141,6 +141,11 @@ impl Pods {
         self.store.catch_up().await
     }
 
+    /// Number of the node's pods in the cache.
+    pub(super) fn count(&self, node: &str) -> usize {
+        self.store.members(NODE_NAME, node).map_or(0, |members| members.count())
+    }
+
     /// Collects the references of the node's pods. Yields between large pods.
     pub(super) async fn collect(&self, name: &str, which: Collect) {
         let Some(node) = self.find_or_add(name) else { return };
@@ -210,7 +215,7 @@ impl Pods {
 
     /// `None` for a node without pods: clients can send names of nodes that do not exist, which must not fill the cache.
     fn find_or_add(&self, name: &str) -> Option<Arc<Node>> {
-        if self.store.members(NODE_NAME, name)?.count() == 0 {
+        if self.count(name) == 0 {
             return None;
         }
         let mut nodes = self.nodes.lock();

@@ -2,11 +2,12 @@ use super::*;
 use crate::auth::UserInfo;
 use crate::auth::authz::tests::asked;
 use crate::auth::authz::{Authorizer, review};
-use crate::auth::user::NODES;
+use crate::auth::user::{MASTERS, NODES};
 use crate::bootstrap::node_rules;
 use crate::registry::Strategy;
 use crate::resources::core::pod::Pod;
 use api_storage::{Change, ContinueKey, NewObject, Preconditions, Resource, ResourceStore, Stored};
+use futures::FutureExt;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -342,4 +343,41 @@ async fn a_node_may_create_and_watch_the_certificate_requests_of_its_pods() {
         let decision = cluster.ask("n1", verb, &format!("certificates.k8s.io:{what}")).await;
         assert_eq!(decision == "ok", is_allowed, "{verb} {what}: {decision}");
     }
+}
+
+#[tokio::test]
+async fn decisions_about_a_node_with_many_pods_take_the_turns_of_their_caller() {
+    let cluster = Cluster::start();
+    for number in 0..=BRIEF_PODS_MAX {
+        cluster.create(&format!("p{number}"), "n1", json!({})).await;
+    }
+    cluster.create("other", "n2", json!({})).await;
+    for (node, what) in [("n1", "a@pods/p0"), ("n2", "a@pods/other")] {
+        assert_eq!(cluster.ask(node, "get", what).await, "ok");
+    }
+    let (authorizer, tenant) = (&cluster.authorizer, UserInfo::new("tenant", ["dev"]));
+    let (busy, other) = (kubelet("n1"), kubelet("n2"));
+    let master = UserInfo::new("system:node:n1", [NODES, MASTERS]);
+    let turn = authorizer.slow_turns.take(&tenant, Duration::MAX).await;
+    for (user, what, waits) in [
+        (&busy, "a@pods/p0", true),
+        (&master, "a@pods/p0", true),
+        (&busy, "coordination.k8s.io:kube-node-lease@leases/n1", false),
+        (&other, "a@pods/other", false),
+    ] {
+        let attributes = Attributes { caller: &tenant, ..asked(user, "get", what) };
+        assert_eq!(authorizer.decide(&attributes).now_or_never().is_none(), waits, "{user:?} {what}");
+    }
+    assert_eq!(cluster.ask("n1", "get", "a@secrets/x").await, UNRELATED, "the kubelet has its own turns");
+
+    let attributes = Attributes { caller: &tenant, ..asked(&busy, "get", "a@secrets/x") };
+    let denial = Denial { reason: UNRELATED.into(), is_unrelated: true };
+    let mut recheck = Box::pin(authorizer.recheck(denial, &attributes));
+    tokio::time::pause();
+    assert!(
+        tokio::time::timeout(Duration::from_secs(10), &mut recheck).await.is_err(),
+        "after the cache has caught up"
+    );
+    drop(turn);
+    assert!(recheck.await.is_err());
 }
