@@ -30,6 +30,9 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const ADDRESS_CALLS_MAX: usize = outbound::CALLS_MAX / 2;
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
+/// Memory of a user and its audiences, above which the token is reviewed for each request. It is enough for about 250 groups.
+/// Many webhooks repeat the audiences of a TokenReview, which its client chooses.
+const CACHED_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Authentication {
@@ -196,7 +199,17 @@ impl Webhook {
         let named = UserInfo::new(user.username, user.groups.unwrap_or_default());
         let user = Arc::new(UserInfo { uid: user.uid, extra: user.extra.unwrap_or_default(), ..named });
         let verified = Verified { user, audiences: jwt::texts(&status["audiences"])? };
-        self.accepted.put(&review, verified.clone(), WEBHOOK_CACHE_TIME);
+        if memory_bytes(&verified) <= CACHED_BYTES_MAX {
+            self.accepted.put(&review, verified.clone(), WEBHOOK_CACHE_TIME);
+        }
         Ok(Some(verified))
     }
+}
+
+/// Approximate memory of the texts in a response.
+fn memory_bytes(verified: &Verified) -> usize {
+    let UserInfo { name, uid, groups, extra } = &*verified.user;
+    let extra = extra.keys().chain(extra.values().flatten());
+    let texts = [name, uid].into_iter().chain(groups).chain(extra).chain(&verified.audiences);
+    texts.map(|text| size_of::<String>() + text.len()).sum()
 }

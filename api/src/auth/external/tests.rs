@@ -155,6 +155,25 @@ async fn a_webhook_reviews_each_unknown_token_once() {
     assert_eq!(server.take().len(), 3);
 }
 
+#[tokio::test]
+async fn large_responses_of_the_token_webhook_are_not_cached() {
+    let server = Server::start(|_, review| {
+        let texts = |token: &str| vec!["a"; if review["spec"]["token"] == token { 1_000 } else { 1 }];
+        let user = json!({"username": "jane", "groups": texts("groups"), "extra": {"key": texts("extra")}});
+        json!({"status": {"authenticated": true, "user": user, "audiences": texts("audiences")}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    for (token, calls) in [("small", 1), ("audiences", 2), ("groups", 2), ("extra", 2)] {
+        for _ in 0..2 {
+            assert_eq!(tokens.verify(token, &["a".to_owned()]).await.unwrap().user.name, "jane");
+        }
+        assert_eq!(server.take().len(), calls, "{token}");
+    }
+}
+
 // proves: SE-07
 #[tokio::test]
 async fn guessed_tokens_do_not_keep_a_valid_one_from_the_webhook() {
