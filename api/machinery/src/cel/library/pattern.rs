@@ -20,8 +20,12 @@ const CACHE_BYTES_MAX: usize = 256 << 10;
 /// Classes with thousands of characters in one expression; more are rejected. They are expanded before any other limit applies.
 const LARGE_CLASSES_MAX: usize = 64;
 const LARGE_CLASS_COST: usize = 5000;
-/// To ignore case, each character of a class is looked up.
+/// A large class that ignores case, which adds the other cases of up to 3,000 letters.
 const FOLDED_CLASS_COST: usize = 20_000;
+/// A class such as `\w` that ignores case.
+const FOLDED_ASCII_CLASS_COST: usize = 100;
+/// Code points that are looked up for one unit of cost, to ignore case. All of Unicode takes about 9 ms.
+const FOLDED_CHARACTERS_PER_UNIT: usize = 8;
 /// Approximate number of ranges in a large class, and in the union of any number of them.
 const LARGE_CLASS_RANGES: usize = 750;
 const LARGE_UNION_RANGES: usize = 3000;
@@ -64,14 +68,14 @@ impl Compiled {
         if large_classes(pattern) > LARGE_CLASSES_MAX {
             return Err(regex::Error::CompiledTooBig(bytes_max));
         }
-        let (translated, shape) = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
+        let translation = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
         let limits = Regex::config().nfa_size_limit(Some(bytes_max)).hybrid_cache_capacity(CACHE_BYTES_MAX);
         // No limit applies to a prefilter, and that of a pattern of 120 bytes can take 48 MiB.
         let built = Regex::builder()
             .configure(limits.auto_prefilter(false))
             .syntax(Syntax::new().octal(true))
-            .build(&translated);
-        Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape })
+            .build(&translation.text);
+        Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape: translation.shape })
     }
 
     /// The work of a search in a text of this length, as a number of bytes to read.
@@ -133,12 +137,17 @@ fn pattern<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Compiled>> {
     Ok(pattern)
 }
 
-/// Calls `charge` with the cost of each attempt, before it is made.
+/// Calls `charge` with the costs of each attempt, before it is made.
 fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outcome<Compiled> {
-    let classes = large_classes(pattern) * if has_flags(pattern) { FOLDED_CLASS_COST } else { LARGE_CLASS_COST };
+    let classes = match has_flags(pattern) {
+        true => large_classes(pattern) * FOLDED_CLASS_COST + ascii_classes(pattern) * FOLDED_ASCII_CLASS_COST,
+        false => large_classes(pattern) * LARGE_CLASS_COST,
+    };
     let unions = unions_cost(pattern);
     for bytes_max in COMPILED_BYTES_MAX {
         charge(pattern.len() * 10 + classes + unions + bytes_max / COMPILED_UNIT_BYTES)?;
+        // This cost is known only after a translation, for which the first charge has paid.
+        charge(translate(pattern).map_or(0, |translation| translation.folded_characters) / FOLDED_CHARACTERS_PER_UNIT)?;
         match Compiled::new(pattern, bytes_max) {
             Ok(compiled) => return Ok(compiled),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -151,7 +160,9 @@ fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outco
 /// The cost of joining classes, as in `[\pL\d]` or `\pL|\d`. The crate `regex` sorts all ranges again for each class that it adds.
 /// Only characters beyond ASCII can form many ranges.
 fn unions_cost(pattern: &str) -> usize {
-    let unions = count(pattern, &["|", "[:", r"\d", r"\D", r"\s", r"\S", r"\w", r"\W", r"\p", r"\P"]);
+    let classes = ascii_classes(pattern) + count(pattern, &[r"\p", r"\P"]);
+    // If case is ignored, the characters between two classes are a further class.
+    let unions = count(pattern, &["|"]) + classes * if has_flags(pattern) { 2 } else { 1 };
     let characters = pattern.chars().filter(|character| !character.is_ascii()).count() + count(pattern, &[r"\x{"]);
     let ranges = characters + (large_classes(pattern) * LARGE_CLASS_RANGES).min(LARGE_UNION_RANGES);
     unions.saturating_mul(ranges) / UNION_RANGES_PER_UNIT
@@ -159,10 +170,12 @@ fn unions_cost(pattern: &str) -> usize {
 
 /// Counts Unicode classes and, if a flag can make the expression ignore case, ranges that reach beyond ASCII.
 fn large_classes(pattern: &str) -> usize {
-    // A negated class is expanded only within another class.
-    let negated = if pattern.contains('[') { count(pattern, &[r"\D", r"\S", r"\W", "[:^"]) } else { 0 };
     let ranges = count(pattern, &[r"\x{"]) + pattern.split('-').skip(1).filter(|rest| !rest.is_ascii()).count();
-    count(pattern, &[r"\p", r"\P"]) + if has_flags(pattern) { negated + ranges } else { 0 }
+    count(pattern, &[r"\p", r"\P"]) + if has_flags(pattern) { ranges } else { 0 }
+}
+
+fn ascii_classes(pattern: &str) -> usize {
+    count(pattern, &["[:", r"\d", r"\D", r"\s", r"\S", r"\w", r"\W"])
 }
 
 fn has_flags(pattern: &str) -> bool {
@@ -193,6 +206,12 @@ mod tests {
             (r"a{1,x}b{2}c{1", "a{1,x}bbc{1", "abbc"),
             (r"(?P<n>a)|(?<n>b)", "b", "c"),
             (r"\Q[.\E.", "[.a", "[aa"),
+            (r"(?i)[a-c\dx-]+", "aB1X-", "d"),
+            (r"(?i)[^\W_k]+", "aB1", "K"),
+            (r"(?i)[\d^a]+", "1^A", "b"),
+            (r"(?i)[:alpha:]+", ":AL", "b"),
+            (r"(?i)[][:digit:]a]+", "]1A", "b"),
+            (r"(?i)[\p{Greek}-ä]+", "Ωω-Ä", "a"),
         ] {
             let regex = compile(&format!("^(?:{pattern})$"), |_| Ok(())).expect(pattern).regex;
             assert!(regex.is_match(matching) && !regex.is_match(other), "{pattern}");
@@ -236,6 +255,34 @@ mod tests {
     }
 
     #[test]
+    fn ignoring_case_is_charged_by_its_work() {
+        let is_kept = |pattern: &str| Allowance::small().compile(pattern).unwrap().is_some();
+        let named = [r"[a\p{Any}]", r"\P{Any}", r"\p{gc=A_nÿy}"];
+        let ranges = [r"[\x00-\x{10FFFF}]", r"[^\d\x{0080}-\x{10ffff}]", "[a-\u{10ffff}]"];
+        for class in named.into_iter().chain(ranges) {
+            assert!(!is_kept(&format!("(?i)(?:{class}){{0}}")), "{class}");
+            assert!(is_kept(&format!("(?s)(?:{class}){{0}}")), "{class}");
+        }
+        assert!(!is_kept(&format!("(?i)(?:{}){{0}}", r"\w".repeat(1000))));
+        for pattern in ["^[a-z0-9-]+$", "[^/]+", r"\p{L}+", r"[\s\S]*", r"[^\W_]+", r"[\x{4e00}-\x{9fff}]", "[а-я]"] {
+            assert!(is_kept(&format!("(?i){pattern}")), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn case_is_ignored_separately_for_the_members_of_a_class() {
+        for (pattern, text, folded_characters) in [
+            (r"(?i)[a-z_\PL-]", r"(?i)[[a-z_]\PL[\-]]", 26),
+            (r"(?i)[^\D[:^alpha:]a]", r"(?i)[^[^0-9][:^alpha:][a]]", 0),
+            (r"(?i)[\x{100}-\x{1ff}&&a]", r"(?i)[[\x{100}-\x{1ff}\&\&a]]", 256),
+            (r"[a-z_\PL-]", r"[a-z_\PL\-]", 0),
+        ] {
+            let translation = translate(pattern).unwrap();
+            assert_eq!((translation.text.as_str(), translation.folded_characters), (text, folded_characters));
+        }
+    }
+
+    #[test]
     fn a_pattern_with_many_literals_takes_no_more_memory_than_is_charged() {
         let letters: String = ('a'..='z').chain('A'..='Z').chain('0'..='9').cycle().take(97).collect();
         for tail in ["(x{10}){9}0", &letters] {
@@ -256,7 +303,7 @@ mod tests {
 
     #[test]
     fn copies_count_if_they_can_be_active_together() {
-        let steps_per_byte = |pattern| translate(pattern).unwrap().1.search_steps(999) / 1000;
+        let steps_per_byte = |pattern| translate(pattern).unwrap().shape.search_steps(999) / 1000;
         for pattern in ["a{1000}", "^a*a{1000}", "(?m)^a{1000}", "^b|a{1000}", "(^b)?a{1000}", r"^(aaa|\141){200}"] {
             assert!(steps_per_byte(pattern) >= 1000, "{pattern}");
         }

@@ -6,18 +6,32 @@ use super::shape::Shape;
 const COPIES_MAX: usize = 1000;
 /// Groups within each other; Go's limit.
 const DEPTH_MAX: usize = 1000;
+/// Greatest code point of an escape sequence without braces: `\777`.
+const SHORT_ESCAPE_MAX: usize = 0o777;
 
 /// The error is the message of Go.
 type Parsed<T> = Result<T, &'static str>;
 
+pub(super) struct Translation {
+    pub(super) text: String,
+    pub(super) shape: Shape,
+    /// Code points that the crate `regex` looks up to ignore case: at most those of all ranges and of each `\p{Any}`. No other named
+    /// class needs more than 7,000 lookups, even if it is negated.
+    pub(super) folded_characters: usize,
+}
+
 /// In Go, `\d` and its like match only ASCII, classes have no set operations, names of groups can repeat, and a brace that begins
 /// no repetition is an ordinary character. The crate `regex` finds the errors that are not reported here.
-pub(super) fn translate(pattern: &str) -> Parsed<(String, Shape)> {
+pub(super) fn translate(pattern: &str) -> Parsed<Translation> {
     let (mut translator, mut rest) = (Translator::default(), pattern);
     while !rest.is_empty() {
         rest = translator.next(rest)?;
     }
-    if translator.outer.is_empty() { Ok((translator.out, translator.group.shape())) } else { Err("missing closing )") }
+    if !translator.outer.is_empty() {
+        return Err("missing closing )");
+    }
+    let Translator { out, group, folded_characters, .. } = translator;
+    Ok(Translation { text: out, shape: group.shape(), folded_characters })
 }
 
 #[derive(Default)]
@@ -27,6 +41,9 @@ struct Translator {
     outer: Vec<Group>,
     /// True if the flag `m` has occurred, with which `^` matches at each line.
     has_lines: bool,
+    /// True if the flag `i` has occurred.
+    may_ignore_case: bool,
+    folded_characters: usize,
     is_after_repetition: bool,
 }
 
@@ -82,7 +99,7 @@ impl Translator {
             }
             [b'[', ..] => {
                 self.group.push(Shape::CHARACTER);
-                return class(text, &mut self.out);
+                return self.class(text);
             }
             [b'{', ..] => {
                 self.out.push('\\');
@@ -94,7 +111,7 @@ impl Translator {
             _ => Shape::CHARACTER,
         };
         self.group.push(item);
-        atom(text, &mut self.out)
+        self.item(text)
     }
 
     /// Translates the beginning of a group, or flags. No group captures: a search would need memory for each group in each state.
@@ -105,7 +122,9 @@ impl Translator {
             after.strip_prefix('>').ok_or("invalid named capture")?
         } else if let Some(flags) = text.strip_prefix("(?") {
             let after = flags.trim_start_matches(['i', 'm', 's', 'U', '-']);
-            self.has_lines |= flags[..flags.len() - after.len()].contains('m');
+            let letters = &flags[..flags.len() - after.len()];
+            self.has_lines |= letters.contains('m');
+            self.may_ignore_case |= letters.contains('i');
             if let Some(rest) = after.strip_prefix(')') {
                 return Ok(self.copy(text, rest));
             }
@@ -116,6 +135,61 @@ impl Translator {
         };
         self.outer.push(std::mem::take(&mut self.group));
         if self.outer.len() > DEPTH_MAX { Err("expression nests too deeply") } else { Ok(rest) }
+    }
+
+    /// Translates the class at the beginning of the text, and returns the rest.
+    ///
+    /// To ignore case, the crate `regex` looks up all code points of a class again, unless it has only classes as members. That would
+    /// be a million for `[a\W]`. So each run of characters and ranges becomes a class of its own: `[[a]\W]`.
+    fn class<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
+        let mut rest = self.copy(text, text.strip_prefix("[^").unwrap_or(&text[1..]));
+        let mut is_in_run = false;
+        while !rest.is_empty() {
+            let after_posix = strip_posix_class(rest);
+            let is_class = after_posix.is_some() || is_named_class(rest);
+            if self.may_ignore_case && is_class == is_in_run {
+                self.out.push(if is_in_run { ']' } else { '[' });
+                is_in_run = !is_in_run;
+            }
+            rest = match after_posix {
+                Some(after) => self.copy(rest, after),
+                None if is_class => self.item(rest)?,
+                None => self.range(rest)?,
+            };
+            if let Some(after) = rest.strip_prefix(']') {
+                self.out.push_str(if is_in_run { "]]" } else { "]" });
+                return Ok(after);
+            }
+        }
+        Err("missing closing ]")
+    }
+
+    /// Translates a character or a range within a class, and returns the rest.
+    fn range<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
+        let rest = member(text, &mut self.out)?;
+        // Any other dash is an ordinary character.
+        let Some(last) = rest.strip_prefix('-').filter(|last| !last.starts_with(']')) else { return Ok(rest) };
+        if is_named_class(last) {
+            return Err("invalid escape sequence");
+        }
+        self.count_folded(code_point(text).unwrap_or(0), code_point(last).unwrap_or(SHORT_ESCAPE_MAX));
+        self.out.push('-');
+        member(last, &mut self.out)
+    }
+
+    /// As [`atom`], for an item that can be a named class.
+    fn item<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
+        let rest = atom(text, &mut self.out)?;
+        if is_any_class(&text[..text.len() - rest.len()]) {
+            self.count_folded(0, char::MAX as usize);
+        }
+        Ok(rest)
+    }
+
+    fn count_folded(&mut self, first: usize, last: usize) {
+        if self.may_ignore_case {
+            self.folded_characters = self.folded_characters.saturating_add((last + 1).saturating_sub(first));
+        }
     }
 
     /// Copies the text up to `rest`, and returns that.
@@ -149,34 +223,24 @@ fn number(text: &str) -> Option<(usize, &str)> {
     (!digits.is_empty()).then(|| (digits.parse().unwrap_or(usize::MAX), rest))
 }
 
-/// Translates the class at the beginning of the text, and returns the rest.
-fn class<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
-    let (start, mut rest) = text.split_at(if text.starts_with("[^") { 2 } else { 1 });
-    out.push_str(start);
-    while !rest.is_empty() {
-        let name =
-            rest.strip_prefix("[:").map(|name| name.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()));
-        if let Some(after) = name.and_then(|after| after.strip_prefix(":]")) {
-            out.push_str(&rest[..rest.len() - after.len()]);
-            rest = after;
-        } else {
-            let is_class = is_named_class(rest);
-            rest = member(rest, out)?;
-            // Any other dash is an ordinary character.
-            if let Some(last) = rest.strip_prefix('-').filter(|last| !is_class && !last.starts_with(']')) {
-                if is_named_class(last) {
-                    return Err("invalid escape sequence");
-                }
-                out.push('-');
-                rest = member(last, out)?;
-            }
-        }
-        if let Some(after) = rest.strip_prefix(']') {
-            out.push(']');
-            return Ok(after);
-        }
-    }
-    Err("missing closing ]")
+/// The code point of a character or of `\x{...}` at the beginning of the text. Returns `None` for other escape sequences.
+fn code_point(text: &str) -> Option<usize> {
+    let character = match text.strip_prefix(r"\x{") {
+        Some(rest) => char::from_u32(u32::from_str_radix(rest.split_once('}')?.0, 16).ok()?),
+        None => text.chars().next().filter(|first| *first != '\\'),
+    };
+    character.map(|character| character as usize)
+}
+
+/// True for `\p{Any}` and `\P{Any}` in every spelling that the crate `regex` accepts, such as `\p{gc=A_ny}`.
+fn is_any_class(item: &str) -> bool {
+    let letters = item.chars().filter(char::is_ascii_alphabetic).map(|letter| letter.to_ascii_lowercase());
+    is_named_class(item) && letters.rev().take(3).eq("any".chars().rev())
+}
+
+/// The rest after a class such as `[:alpha:]` at the beginning of the text.
+fn strip_posix_class(text: &str) -> Option<&str> {
+    text.strip_prefix("[:")?.trim_start_matches(|c: char| c == '^' || c.is_ascii_lowercase()).strip_prefix(":]")
 }
 
 fn is_named_class(text: &str) -> bool {
@@ -185,7 +249,7 @@ fn is_named_class(text: &str) -> bool {
 
 /// As [`atom`], within a class.
 fn member<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
-    if text.starts_with(['[', ']', '&', '~', '-']) {
+    if text.starts_with(['[', ']', '&', '~', '-', '^', ':']) {
         out.push('\\');
     }
     atom(text, out)
