@@ -5,6 +5,8 @@ use super::objects::Held;
 use super::policy::Level;
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
+use crate::auth::user::ANONYMOUS;
+use crate::filters::authorize::is_health_or_version;
 use ::http::{HeaderMap, header};
 use api_machinery::gotext::quote;
 use api_machinery::meta;
@@ -21,8 +23,11 @@ use std::sync::Arc;
 
 /// Longer user agents are cut (kube-apiserver's value).
 const USER_AGENT_BYTES_MAX: usize = 1024;
-/// Longer names and other identifiers from a body are cut. They are recorded before their validation.
+/// Longer names and other identifiers from a URL or a body are cut. They are recorded before their validation.
 const NAME_BYTES_MAX: usize = 1024;
+/// For an unauthenticated request, a longer URI or message is cut, and a longer response is left out. The URI of other requests is
+/// never cut, because padding could then hide parameters such as the command of an exec.
+pub(super) const UNAUTHENTICATED_BYTES_MAX: usize = 1024;
 /// A longer message of a status is cut. Its causes are left out as far as they exceed this length together.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Longer annotations are cut. They can quote the object, or be the patch of a webhook.
@@ -61,6 +66,8 @@ pub(super) struct Event {
     uri: String,
     verb: &'static str,
     pub(super) user: Arc<UserInfo>,
+    /// True if the authentication failed, or the request is an anonymous one for the health or the version.
+    pub(super) is_unauthenticated: bool,
     pub(super) impersonated: Option<Arc<UserInfo>>,
     sources: Vec<IpAddr>,
     user_agent: String,
@@ -115,27 +122,34 @@ impl<'a> From<&'a UserInfo> for User<'a> {
 
 impl Event {
     pub(super) fn new(request: &Arrival<'_>, user: Option<&Arc<UserInfo>>, level: Level) -> Self {
+        let is_unauthenticated =
+            user.is_none_or(|user| user.name == ANONYMOUS && is_health_or_version(request.info.path()));
         let user = user.cloned().unwrap_or_default();
         let attributes = Attributes::of_request(&user, request.info);
         let target = attributes.is_resource.then(|| Target {
-            resource: attributes.resource.to_owned(),
-            namespace: attributes.namespace.to_owned(),
-            name: attributes.name.to_owned(),
-            api_group: attributes.group.to_owned(),
-            api_version: attributes.version.to_owned(),
-            subresource: attributes.subresource.to_owned(),
+            resource: identifier(attributes.resource),
+            namespace: identifier(attributes.namespace),
+            name: identifier(attributes.name),
+            api_group: identifier(attributes.group),
+            api_version: identifier(attributes.version),
+            subresource: identifier(attributes.subresource),
             ..Target::default()
         });
         let text = |name| request.headers.get(name).map_or(&[][..], |value: &header::HeaderValue| value.as_bytes());
         let mut user_agent = String::from_utf8_lossy(text(header::USER_AGENT)).into_owned();
         cut(&mut user_agent, USER_AGENT_BYTES_MAX);
+        let mut uri = request.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned();
+        if is_unauthenticated {
+            cut(&mut uri, UNAUTHENTICATED_BYTES_MAX);
+        }
         Self {
             level,
             id: String::from_utf8_lossy(request.id.as_bytes()).into_owned(),
-            uri: request.uri.path_and_query().map_or("/", |uri| uri.as_str()).to_owned(),
+            uri,
             verb: request.info.verb().as_str(),
             target,
             user,
+            is_unauthenticated,
             impersonated: None,
             sources: sources(request.headers, request.address),
             user_agent,
@@ -171,8 +185,7 @@ impl Event {
         let Some(target) = &mut self.target else { return };
         let fill = |field: &mut String, value: &str| {
             if field.is_empty() {
-                value.clone_into(field);
-                cut(field, NAME_BYTES_MAX);
+                *field = identifier(value);
             }
         };
         fill(&mut target.namespace, meta::namespace(object));
@@ -183,7 +196,7 @@ impl Event {
 
     /// Sets the status of the response, which can quote the request several times.
     pub(super) fn set_status(&mut self, mut status: Status) {
-        cut(&mut status.message, MESSAGE_BYTES_MAX);
+        cut(&mut status.message, if self.is_unauthenticated { UNAUTHENTICATED_BYTES_MAX } else { MESSAGE_BYTES_MAX });
         if let Some(details) = &mut status.details {
             cut(&mut details.name, NAME_BYTES_MAX);
             let mut bytes = 0;
@@ -298,6 +311,13 @@ pub(super) fn cut(text: &mut String, bytes_max: usize) {
         text.push_str("...TRUNCATED");
         text.shrink_to_fit();
     }
+}
+
+/// A field of the target, cut at [`NAME_BYTES_MAX`].
+fn identifier(text: &str) -> String {
+    let mut copy = text.to_owned();
+    cut(&mut copy, NAME_BYTES_MAX);
+    copy
 }
 
 /// The addresses that the request came from, as its headers claim, and at last that of the connection.

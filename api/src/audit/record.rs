@@ -1,6 +1,6 @@
 //! The record of one request, from its arrival to the end of its response.
 
-use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, cut};
+use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, UNAUTHENTICATED_BYTES_MAX, cut};
 use super::objects::{self, Collected, OBJECT_BYTES_MAX};
 use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode, managed_fields};
@@ -123,7 +123,8 @@ impl Record {
     }
 
     fn response_json(&self, json: Bytes) {
-        let held = self.audit.budget.hold(self.cleaned(json));
+        let is_too_long = json.len() > UNAUTHENTICATED_BYTES_MAX && self.event.lock().is_unauthenticated;
+        let held = if is_too_long { None } else { self.audit.budget.hold(self.cleaned(json)) };
         if held.is_none() {
             self.annotate(TRUNCATED, "true");
         }

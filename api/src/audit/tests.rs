@@ -46,12 +46,17 @@ impl Fixture {
     }
 
     fn record_by(&self, user: UserInfo, method: &Method, uri: &str) -> Arc<Record> {
+        self.begin(Some(user), method, uri)
+    }
+
+    /// `user` is `None` if the authentication failed.
+    fn begin(&self, user: Option<UserInfo>, method: &Method, uri: &str) -> Arc<Record> {
         let uri: Uri = uri.parse().unwrap();
         let info = RequestInfo::new(method, &uri).unwrap();
         let (id, headers) = (HeaderValue::from_static("id"), HeaderMap::new());
         let address = Ipv4Addr::LOCALHOST.into();
         let arrival = Arrival { id: &id, uri: &uri, info: &info, headers: &headers, address };
-        self.audit.begin(&arrival, Some(&Arc::new(user))).expect("the request is audited")
+        self.audit.begin(&arrival, user.map(Arc::new).as_ref()).expect("the request is audited")
     }
 
     /// Closes the log and returns its events.
@@ -118,7 +123,7 @@ async fn the_url_in_the_event_of_a_watch_counts_as_memory_of_its_response() {
 
 #[tokio::test]
 async fn copies_of_the_path_and_of_headers_in_an_event_count_as_memory_of_its_response() {
-    let (fixture, long) = (Fixture::new(Mode::Batch), "x".repeat(4_000));
+    let (fixture, long) = (Fixture::new(Mode::Batch), "x".repeat(1_000));
     let record = fixture.record_of(&format!("/api/v1/namespaces/{long}/pods?watch=1"));
     let mut user = UserInfo::new(long.clone(), [long.clone()]);
     user.extra.insert(long.clone(), vec![long.clone()]);
@@ -203,6 +208,38 @@ async fn long_texts_of_a_body_are_cut_outside_of_the_objects_of_an_event() {
     assert!(event.to_string().len() < long.len() / 2);
     assert_eq!(event["objectRef"]["name"], format!("{}...TRUNCATED", &long[..1024]));
     assert_eq!(event["responseStatus"]["details"]["causes"][0]["field"], "a");
+}
+
+/// A URL whose namespace, name and query are long. Each `&` has six bytes in an event.
+fn padded_url() -> String {
+    format!("/api/v1/namespaces/{0}/pods/{0}/exec?{1}command=sh", "&".repeat(4_000), "&".repeat(50_000))
+}
+
+#[tokio::test]
+async fn a_long_url_is_cut_in_the_target_but_not_in_the_uri_of_an_authenticated_request() {
+    let fixture = Fixture::new(Mode::Blocking);
+    drop(fixture.record_of(&padded_url()).respond(false, respond::text(StatusCode::OK, "ok")).await);
+    let event = fixture.events().await.remove(0);
+    assert!(event["requestURI"] == padded_url(), "the URI is cut");
+    for field in ["namespace", "name"] {
+        assert_eq!(event["objectRef"][field], format!("{}...TRUNCATED", "&".repeat(1024)));
+    }
+}
+
+#[tokio::test]
+async fn the_event_of_an_unauthenticated_request_is_short() {
+    let (fixture, long) = (Fixture::new(Mode::Blocking), "&".repeat(50_000));
+    fixture.begin(None, &Method::GET, &padded_url()).unauthenticated(&Status::unauthorized("Unauthorized")).await;
+    // An error can quote the path or the header `Impersonate-User`.
+    let anonymous = fixture.record_by(UserInfo::anonymous(), &Method::GET, &format!("/healthz?{long}"));
+    drop(anonymous.respond(false, respond::status(&Status::bad_request(long))).await);
+    let events = fixture.events().await;
+    for event in &events {
+        let bytes = event.to_string().len();
+        assert!(bytes < 5_000, "{bytes} bytes");
+    }
+    assert_eq!(events[0]["responseObject"]["code"], 401);
+    assert_eq!(events[1]["annotations"]["audit.k8s.io/truncated"], "true");
 }
 
 /// A server that writes an audit log.
