@@ -51,6 +51,29 @@ async fn a_request_is_charged_only_if_it_is_stored() {
     server.post(MAPS, &map("c")).await.expect(201);
 }
 
+#[tokio::test]
+async fn a_service_that_exceeds_a_quota_claims_no_node_ports() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let service = |name: &str, count: u16| {
+        let ports: Vec<Value> = (1..=count).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+        json!({"kind": "Service", "apiVersion": "v1", "metadata": {"name": name}, "spec": {"type": "NodePort", "ports": ports}})
+    };
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    create_quota(&server, "q", json!({"services.nodeports": "2"})).await;
+    server.post(SERVICES, &service("a", 1)).await.expect(201);
+    wait_for_quotas(&server).await;
+    let (path, revision) = (format!("{SERVICES}/a"), store.revision());
+
+    assert_eq!(server.post(SERVICES, &service("b", 2)).await.code, 403);
+    assert_eq!(store.revision(), revision, "the create has written claims");
+    assert_eq!(server.patch(&path, "merge-patch", &service("a", 3)).await.code, 403);
+    assert_eq!(store.revision(), revision, "the update has written claims");
+
+    server.patch(&path, "merge-patch", &service("a", 2)).await.expect(200);
+    assert_eq!(used(&server, "q").await, json!({"services.nodeports": "2"}));
+}
+
 /// A small object is freed before its write, so the second attempt must restore it.
 #[tokio::test]
 async fn a_small_object_that_is_too_large_with_its_quotas_is_stored_without_its_owners() {

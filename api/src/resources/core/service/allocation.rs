@@ -2,6 +2,7 @@
 
 use super::families::{IPV4, IPV6, default_families};
 use super::{INFO, has_node_ports, is_headless, needs_cluster_ip, needs_health_check, needs_node_ports, update};
+use crate::admission;
 use crate::bootstrap;
 use crate::registry::Registry;
 use crate::registry::alloc::{AddressError, PortError};
@@ -83,6 +84,7 @@ async fn delete_endpoints(registry: &Registry, namespace: &str, name: &str) {
 
 /// Allocates the addresses and ports that `new` has but `old` has not, and releases those no longer used after the write.
 async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value) -> Result<Reservation, Status> {
+    check_quotas(cx, registry, new, old).await?;
     let service = name(new).to_owned();
     // Each claim stores the name, which has not been validated yet. A truncated name still matches no valid service.
     let own = format!("{}/{}", cx.namespace, &service[..service.floor_char_boundary(SUBDOMAIN_BYTES_MAX)]);
@@ -105,6 +107,18 @@ async fn allocate(cx: &Cx<'_>, registry: &Registry, new: &mut Value, old: &Value
             Err(status)
         }
     }
+}
+
+/// Rejects a service with node ports that exceeds a quota, without charging it. The charge follows only after the allocation, so
+/// rejected writes could otherwise keep all free ports claimed. The allocation does not change the usage of a service.
+async fn check_quotas(cx: &Cx<'_>, registry: &Registry, new: &Value, old: &Value) -> Result<(), Status> {
+    if has_node_ports(&new["spec"])
+        && let Some(kind) = registry.kinds().stored("", "services")
+    {
+        let dry_run = Cx { dry_run: true, ..*cx };
+        admission::charge(registry, kind, &dry_run, new, (!old.is_null()).then_some(old)).await?;
+    }
+    Ok(())
 }
 
 struct Write<'a> {
