@@ -1,7 +1,7 @@
 //! Revisions of a workload's template (ControllerRevisions), which `kubectl rollout` lists and restores.
 
 use crate::deployment::template;
-use crate::objects::{Labels, controller_of, controller_reference, ignore_gone_or_changed, name, uid};
+use crate::objects::{Labels, controller_reference, ignore_gone_or_changed, name, uid};
 use crate::ownership;
 use api_client::Index;
 use api_client::cached::{pack, unpack};
@@ -67,7 +67,7 @@ where
     let mut candidates = index.owned_by(namespace, uid(owner.meta()));
     candidates.extend(index.orphans_in(namespace));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
-    write_current(owner, find(owner, source, revisions).await, api).await
+    write_current(find(owner, source, revisions).await, api).await
 }
 
 /// Finds the revision with the workload's template.
@@ -127,11 +127,7 @@ async fn position_of(template: &PodTemplateSpec, data: &Value, revisions: &[Arc<
 }
 
 /// Creates or renumbers the current revision.
-async fn write_current<O: Resource<DynamicType = ()>>(
-    owner: &O,
-    found: Found,
-    api: &Api<ControllerRevision>,
-) -> Result<Result<History, Collision>, kube::Error> {
+async fn write_current(found: Found, api: &Api<ControllerRevision>) -> Result<Result<History, Collision>, kube::Error> {
     match found {
         Found::Current(mut history, Some(number)) => {
             let patch = json!({"metadata": {"uid": uid(&history.current.metadata)}, "revision": number});
@@ -145,10 +141,9 @@ async fn write_current<O: Resource<DynamicType = ()>>(
             Err(kube::Error::Api(error)) if error.code == 409 => {
                 // Either this controller created it and the informer does not show it yet, or another template has this hash.
                 let existing = api.get(name(&new.metadata)).await?;
-                // Accept a revision without an owner: if the selector excludes the hash label, every new revision is released.
-                let is_usable =
-                    controller_of(&existing.metadata).is_none_or(|reference| reference.uid == uid(owner.meta()));
-                if is_usable && existing.data.0 == new.data.0 {
+                // The owner does not matter, as in kube-controller-manager. If the selector excludes the hash label, every new
+                // revision is released, and another workload can adopt it.
+                if existing.data.0 == new.data.0 {
                     return Ok(Ok(History { current: Arc::new(existing), old }));
                 }
                 Ok(Err(Collision))
@@ -268,6 +263,21 @@ mod tests {
             informers.revisions.apply(ControllerRevision::clone(&found.unwrap().current));
         }
         assert_eq!(server.objects().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_revision_that_another_workload_has_adopted_is_no_collision() {
+        let server = Server::default();
+        let (owners, api) = (Api::namespaced(server.client(), "a"), Api::namespaced(server.client(), "a"));
+        let informers = crate::Informers::detached();
+        let owner: DaemonSet = typed(json!({"metadata": {"name": "d", "namespace": "a", "uid": "u"}}));
+        let (selector, template) = (LabelSelector::default(), template("a"));
+        let source = Source { selector: &selector, template: &template, collisions: 0, hash_label: "hash" };
+        current(&owner, &owners, &source, informers.revisions.index(), &api).await.unwrap().unwrap();
+        let (path, mut adopted) = server.objects().remove(0);
+        adopted["metadata"]["ownerReferences"][0]["uid"] = json!("other");
+        server.put(&path, adopted);
+        assert!(current(&owner, &owners, &source, informers.revisions.index(), &api).await.unwrap().is_ok());
     }
 
     #[tokio::test]
