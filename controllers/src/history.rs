@@ -3,13 +3,15 @@
 use crate::deployment::template;
 use crate::objects::{Labels, controller_reference, ignore_gone_or_changed, name, uid};
 use crate::ownership;
-use api_client::Index;
 use api_client::cached::{pack, unpack};
+use api_client::events::Level;
+use api_client::{Index, Recorder};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::core::Status;
 use kube::{Api, Resource};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +19,10 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::fmt::Debug;
 use std::sync::Arc;
+
+/// Hash collisions of one workload; a further one is an error with an event. Every new revision collides if a webhook changes its
+/// data. kube-controller-manager then creates revisions without end.
+const COLLISIONS_MAX: i32 = 100;
 
 /// The fields of a workload that determine its revisions.
 pub(crate) struct Source<'a> {
@@ -68,6 +74,23 @@ where
     candidates.extend(index.orphans_in(namespace));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
     write_current(find(owner, source, revisions).await, api).await
+}
+
+/// Returns the workload's number of collisions after another [`Collision`].
+///
+/// # Errors
+/// The number has reached its limit. An event reports that.
+pub(crate) fn count_collision<O: Resource<DynamicType = ()>>(
+    owner: &O,
+    collisions: i32,
+    recorder: &Recorder,
+) -> Result<i32, kube::Error> {
+    if collisions < COLLISIONS_MAX {
+        return Ok(collisions + 1);
+    }
+    let message = "Failed to create a ControllerRevision: too many hash collisions";
+    recorder.event(owner, Level::Warning, "FailedCreate", message);
+    Err(kube::Error::Api(Status::failure(message, "Conflict").with_code(409).boxed()))
 }
 
 /// Finds the revision with the workload's template.

@@ -183,7 +183,7 @@ impl Controller {
             return Ok(Some(history));
         }
         let mut status = set.status.clone().unwrap_or_default();
-        status.collision_count = Some(collisions.saturating_add(1));
+        status.collision_count = Some(history::count_collision(set, collisions, &self.recorder)?);
         self.update_status(set, sets, status).await?;
         Ok(None)
     }

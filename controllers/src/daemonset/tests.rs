@@ -180,6 +180,32 @@ async fn a_generation_is_observed_also_if_its_pods_are_rejected() {
     assert_eq!(server.get(path).unwrap()["status"]["observedGeneration"], 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_daemon_set_stops_creating_revisions_that_collide() {
+    let path = "/apis/apps/v1/namespaces/a/daemonsets/agent";
+    let mut colliding = set(json!({}));
+    colliding.status.get_or_insert_default().collision_count = Some(98);
+    let server = Server::with([(path, json!(colliding))]);
+    let (context, events) = testing::context_with_events(&server.client());
+    let controller = Controller::new(&context);
+    let revisions = || server.objects().into_iter().filter(|(own, _)| own.contains("/controllerrevisions/"));
+    for _ in 0..10 {
+        context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+        if controller.reconcile(api_client::Key::new("a", "agent")).await.is_err() {
+            break;
+        }
+        for (own, mut revision) in revisions() {
+            revision["data"]["changed"] = json!(true);
+            server.put(&own, revision);
+        }
+    }
+    assert_eq!(revisions().count(), 3);
+    assert_eq!(
+        testing::posted_events(&events).await,
+        ["daemonset-controller FailedCreate Failed to create a ControllerRevision: too many hash collisions"]
+    );
+}
+
 #[tokio::test]
 async fn other_tasks_run_while_many_nodes_are_checked() {
     let context = testing::context(&Server::default().client());

@@ -219,6 +219,24 @@ async fn a_terminating_set_counts_its_pods_and_creates_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stateful_set_stops_creating_revisions_that_collide() {
+    let mut colliding = set(json!({"replicas": 0}));
+    colliding.status.get_or_insert_default().collision_count = Some(98);
+    let cluster = Cluster::new(&colliding);
+    let revisions = || cluster.server.objects().into_iter().filter(|(path, _)| path.starts_with(REVISIONS));
+    let mut has_failed = false;
+    for _ in 0..10 {
+        has_failed = cluster.controller.reconcile(Key::new("a", "db")).await.is_err();
+        for (path, mut revision) in revisions() {
+            revision["data"]["spec"]["template"]["metadata"]["labels"]["changed"] = json!("yes");
+            cluster.server.put(&path, revision);
+        }
+        cluster.show();
+    }
+    assert_eq!((revisions().count(), has_failed), (3, true));
+}
+
+#[tokio::test(start_paused = true)]
 async fn claims_of_a_rejected_pod_are_deleted_with_the_set() {
     let policy = json!({"whenScaled": "Retain", "whenDeleted": "Delete"});
     let server = Server::with([(SET, json!(set(json!({"persistentVolumeClaimRetentionPolicy": policy}))))]);
