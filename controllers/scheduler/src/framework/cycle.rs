@@ -8,7 +8,7 @@ use crate::plugins::{
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::topology::Counts;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub struct Cycle<'a> {
@@ -63,7 +63,11 @@ pub struct CycleState {
     pub claims: Option<volume_binding::PodClaims>,
     /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.
     pub claim_users: Option<Arc<Counts>>,
+    /// VolumeRestrictions: inline disks of the pod; true if it can share the disk with other readers.
+    pub disks: BTreeMap<String, bool>,
     pub csi_volumes: BTreeSet<node_volume_limits::CsiVolume>,
     pub devices: Option<dynamic_resources::State>,
+    /// NodeDeclaredFeatures: features that the pod needs.
+    pub features: Vec<&'static str>,
     pub zones: Vec<volume_zone::Requirement>,
 }

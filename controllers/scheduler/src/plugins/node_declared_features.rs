@@ -3,6 +3,7 @@
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 
 /// The name of a feature, and the test whether a pod needs it.
@@ -21,12 +22,17 @@ impl Plugin for NodeDeclaredFeatures {
         "NodeDeclaredFeatures"
     }
 
-    fn needs_filter(&self, _: &CycleState, pod: &PodInfo) -> bool {
-        FEATURES.iter().any(|(_, is_needed)| is_needed(pod.spec()))
+    fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
+        state.features = needed_by(pod);
+        Ok(())
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        if node.info.node.as_deref().is_some_and(|node| suffices(node, pod)) {
+    fn needs_filter(&self, state: &CycleState, _: &PodInfo) -> bool {
+        !state.features.is_empty()
+    }
+
+    fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        if node.info.node.as_deref().is_some_and(|node| declares(node, &state.features)) {
             return Ok(());
         }
         Err(Rejection::unresolvable("node(s) didn't match Pod's required features"))
@@ -34,16 +40,23 @@ impl Plugin for NodeDeclaredFeatures {
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
         Hint::queue_if(match event {
-            ClusterEvent::Node { old, new } => suffices(new, pod) && old.as_ref().is_none_or(|old| !suffices(old, pod)),
+            ClusterEvent::Node { old, new } => {
+                let features = needed_by(pod);
+                declares(new, &features) && old.as_ref().is_none_or(|old| !declares(old, &features))
+            }
             ClusterEvent::Updated => true,
             _ => false,
         })
     }
 }
 
-fn suffices(node: &Node, pod: &PodInfo) -> bool {
+fn needed_by(pod: &PodInfo) -> Vec<&'static str> {
+    FEATURES.iter().filter(|(_, is_needed)| is_needed(pod.spec())).map(|(name, _)| *name).collect()
+}
+
+fn declares(node: &Node, features: &[&str]) -> bool {
     let declared = node.status.as_ref().and_then(|status| status.declared_features.as_deref()).unwrap_or_default();
-    FEATURES.iter().all(|(name, is_needed)| !is_needed(pod.spec()) || declared.iter().any(|own| own == name))
+    features.iter().all(|name| declared.iter().any(|own| own == name))
 }
 
 fn restarts_all_containers(spec: &PodSpec) -> bool {
@@ -59,6 +72,7 @@ fn has_own_users_in_host_network(spec: &PodSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node_info::NodeInfo;
     use crate::testing::{Bench, node, pod};
     use api_client::Cached;
     use serde_json::json;
@@ -89,6 +103,15 @@ mod tests {
         let mut trimmed = (*pod(&restarting).pod).clone();
         trimmed.trim();
         assert!(restarts_all_containers(trimmed.spec.as_ref().unwrap()));
+    }
+
+    #[test]
+    fn the_features_of_a_pod_are_not_read_again_for_each_node() {
+        let (mut state, mut info) = (CycleState::default(), NodeInfo::default());
+        info.set_node(node("a"));
+        NodeDeclaredFeatures.pre_filter(&mut state, &pod(OWN_USERS), &Snapshot::default()).unwrap();
+        // This pod needs no features, so the rejection can only come from the state.
+        assert!(NodeDeclaredFeatures.filter(&state, &pod("p"), &NodeView::new(&info, 0)).is_err());
     }
 
     #[test]

@@ -37,19 +37,20 @@ impl Plugin for VolumeRestrictions {
             let pods = Pods::UsingClaims { namespace: pod.namespace().to_owned(), claims };
             state.claim_users = Some(snapshot.counts(Query { key: None, pods, nodes: Default::default() }));
         }
+        for (disk, is_shared) in disks(pod) {
+            *state.disks.entry(disk).or_insert(true) &= is_shared;
+        }
         Ok(())
     }
 
-    fn needs_filter(&self, state: &CycleState, pod: &PodInfo) -> bool {
-        state.claim_users.is_some() || disks(pod).next().is_some()
+    fn needs_filter(&self, state: &CycleState, _: &PodInfo) -> bool {
+        state.claim_users.is_some() || !state.disks.is_empty()
     }
 
-    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        let wanted: BTreeSet<(String, bool)> = disks(pod).collect();
-        let conflicts = |(disk, is_shared): (String, bool)| {
-            wanted.contains(&(disk.clone(), false)) || !is_shared && wanted.contains(&(disk, true))
-        };
-        if !wanted.is_empty() && node.pods().flat_map(disks).any(conflicts) {
+    fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+        let conflicts =
+            |(disk, is_shared): (String, bool)| state.disks.get(&disk).is_some_and(|&own| !(own && is_shared));
+        if !state.disks.is_empty() && node.pods().flat_map(disks).any(conflicts) {
             return Err(Rejection::resolvable("node(s) had no available disk"));
         }
         if state.claim_users.as_ref().is_some_and(|users| users.total(node) > 0) {
@@ -69,4 +70,32 @@ impl Plugin for VolumeRestrictions {
 
 fn disks(pod: &PodInfo) -> impl Iterator<Item = (String, bool)> {
     pod.spec().volumes.iter().flatten().filter_map(inline_disk)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_info::NodeInfo;
+    use crate::testing::pod;
+    use serde_json::json;
+
+    /// A pod with one volume for each entry. All of them name the same disk.
+    fn mounting(read_only: &[bool]) -> Arc<PodInfo> {
+        let volume = |read_only: &bool| json!({"name": "v", "iscsi": {"iqn": "i", "readOnly": read_only}});
+        let volumes: Vec<_> = read_only.iter().map(volume).collect();
+        pod(&format!("p spec={}", json!({ "volumes": volumes })))
+    }
+
+    #[test]
+    fn the_disks_of_a_pod_are_not_read_again_for_each_node() {
+        let plugin = VolumeRestrictions(Arc::new(Listers::detached()));
+        let mut info = NodeInfo::default();
+        info.add_pod(mounting(&[true]));
+        for (read_only, fits) in [([true, true], true), ([true, false], false), ([false, true], false)] {
+            let mut state = CycleState::default();
+            plugin.pre_filter(&mut state, &mounting(&read_only), &Snapshot::default()).unwrap();
+            // This pod has no disks, so the result can only come from the state.
+            assert_eq!(plugin.filter(&state, &pod("p"), &NodeView::new(&info, 0)).is_ok(), fits, "{read_only:?}");
+        }
+    }
 }
