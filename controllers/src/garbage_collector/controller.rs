@@ -1,6 +1,6 @@
 //! Updates the graph from watches, and deletes and changes objects as the graph requires.
 
-use super::graph::{self, Action, FOREGROUND, Graph, Identity, ORPHAN, Owner, Wait, Work};
+use super::graph::{self, Action, FOREGROUND, Graph, Identity, Node, ORPHAN, Owner, Wait, Work};
 use super::kinds::{self, Kinds};
 use crate::Context;
 use crate::discover::{self, Kind};
@@ -225,7 +225,7 @@ impl Collector {
         if collects {
             return self.continue_foreground_deletion(&node.identity).await;
         }
-        self.orphan_dependents(&node.identity).await?;
+        self.orphan_dependents(&node).await?;
         if key.namespace == ORPHANED {
             self.remove_finalizer(&node.identity, ORPHAN).await?;
         } else {
@@ -292,12 +292,19 @@ impl Collector {
         Ok(Next::Wait)
     }
 
-    /// Removes the references to the owner from its dependents.
-    async fn orphan_dependents(&self, owner: &Identity) -> Result<(), Error> {
-        let dependents: Vec<String> =
-            self.graph.lock().dependents(&owner.uid).map(|node| node.identity.uid.clone()).collect();
+    /// Removes the references to the owner from its dependents. Objects in other namespaces are skipped, because their users could
+    /// make the patch fail forever. Cluster-scoped ones are not: they could be collected when the owner's kind is deleted.
+    async fn orphan_dependents(&self, owner: &Node) -> Result<(), Error> {
+        let own = owner.identity.uid.as_str();
+        let dependents: Vec<String> = self
+            .graph
+            .lock()
+            .dependents(own)
+            .filter(|node| node.identity.namespace.is_empty() || owner.can_own(&node.identity))
+            .map(|node| node.identity.uid.clone())
+            .collect();
         for dependent in dependents {
-            self.change_references(&dependent, |references| references.retain(|reference| reference.uid != owner.uid))
+            self.change_references(&dependent, |references| references.retain(|reference| reference.uid != own))
                 .await?;
         }
         Ok(())

@@ -103,7 +103,7 @@ pub enum Work {
 /// The objects that refer to one owner.
 #[derive(Debug, Default)]
 struct Dependents {
-    /// By uid; true if the dependent blocks the foreground deletion of the owner.
+    /// By uid; true if the dependent blocks the foreground deletion of the owner. One that the owner cannot own never does.
     blocks: BTreeMap<String, bool>,
     /// Number of dependents that block.
     blocking: usize,
@@ -153,7 +153,10 @@ impl Graph {
                 work.insert(Work::Collect(owner.to_owned()));
             }
         }
-        references.into_iter().for_each(|(owner, blocks)| self.link(owner, own, blocks));
+        for (owner, blocks) in references {
+            let blocks = blocks && self.may_own(owner, &node.identity);
+            self.link(owner, own, blocks);
+        }
         // The server is asked about an owner that is not in the graph, because it may not exist or its watch may lag, and
         // about one that does not match the reference.
         if !self.has_all_owners(&node) {
@@ -161,7 +164,14 @@ impl Graph {
         }
         if old.is_none() {
             let mismatched = self.dependents(own).filter(|dependent| dependent.has_mismatched_reference(&node));
-            work.extend(mismatched.map(|dependent| Work::Collect(dependent.identity.uid.clone())));
+            let mismatched: Vec<Identity> = mismatched.map(|dependent| dependent.identity.clone()).collect();
+            for dependent in mismatched {
+                // It was linked before the namespace of this object was known.
+                if !node.can_own(&dependent) {
+                    self.link(own, &dependent.uid, false);
+                }
+                work.insert(Work::Collect(dependent.uid));
+            }
         }
         if node.orphans_dependents && !old.as_ref().is_some_and(|old| old.orphans_dependents) {
             work.insert(Work::Orphan(own.to_owned()));
@@ -207,7 +217,7 @@ impl Graph {
                 break;
             }
             for (owner, blocks) in blocking(&node.owners) {
-                if blocks && self.waits(owner) && waiting.insert(owner) {
+                if blocks && self.waits(owner) && self.may_own(owner, &node.identity) && waiting.insert(owner) {
                     next.push(owner);
                 }
             }
@@ -220,6 +230,11 @@ impl Graph {
 
     fn waits(&self, uid: &str) -> bool {
         self.nodes.get(uid).is_some_and(|node| node.waits_for_dependents)
+    }
+
+    /// As [`Node::can_own`]; true for an owner that is not in the graph.
+    fn may_own(&self, owner: &str, dependent: &Identity) -> bool {
+        self.nodes.get(owner).is_none_or(|owner| owner.can_own(dependent))
     }
 
     fn link(&mut self, owner: &str, dependent: &str, blocks: bool) {

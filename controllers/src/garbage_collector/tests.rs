@@ -145,6 +145,24 @@ fn an_object_in_another_namespace_is_not_the_owner() {
 }
 
 #[test]
+fn only_dependents_that_an_object_can_own_block_its_deletion() {
+    let within = |namespace: &str, meta: ObjectMeta| ObjectMeta { namespace: Some(namespace.to_owned()), ..meta };
+    for (of_owner, of_child, expected) in
+        [("a", "a", Wait::ForDependents), ("", "a", Wait::ForDependents), ("a", "b", Wait::Over), ("a", "", Wait::Over)]
+    {
+        let owner = within(of_owner, meta("owner", &[], Some(FOREGROUND)));
+        let child = within(of_child, meta("child", &[reference("owner", true)], None));
+        for order in [[&owner, &child], [&child, &owner]] {
+            let mut graph = Graph::default();
+            for object in order {
+                graph.observe("v1", "X", object);
+            }
+            assert_eq!(graph.wait("owner"), expected, "{of_owner:?} {of_child:?}, first {:?}", order[0].name);
+        }
+    }
+}
+
+#[test]
 fn a_reference_may_use_any_version_of_the_owners_kind() {
     let mut graph = Graph::default();
     graph.observe("g/v2", "X", &meta("owner", &[], None));

@@ -152,6 +152,28 @@ async fn orphaned_dependents_stay_without_the_reference() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deletion_neither_waits_for_nor_changes_an_object_in_another_namespace() {
+    for finalizer in [FOREGROUND, ORPHAN] {
+        let mut cluster = Cluster::new([object("owner", &[], &[finalizer])]);
+        let mut foreign = object("foreign", &[owner("owner", true)], &["example.com/keep"]);
+        foreign["metadata"]["namespace"] = json!("b");
+        cluster.server.put("/api/v1/namespaces/b/configmaps/foreign", foreign);
+        cluster.run_until_idle().await;
+        assert_eq!(cluster.remaining(), ["foreign"], "{finalizer}");
+        assert_eq!(cluster.server.writes(), [format!("PATCH {}", map("owner"))], "{finalizer}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespaced_owner_orphans_a_cluster_scoped_object() {
+    let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN])]);
+    let metadata = json!({"name": "n", "uid": "n", "ownerReferences": [owner("owner", true)]});
+    cluster.server.put("/api/v1/nodes/n", json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.server.get("/api/v1/nodes/n").unwrap()["metadata"]["ownerReferences"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dependent_that_the_watch_shows_late_is_orphaned_too() {
     let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN])]);
     cluster.watch();
