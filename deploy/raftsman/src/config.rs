@@ -50,7 +50,7 @@ pub(crate) enum Component {
     LoadBalancer,
     /// The Ingress controller
     Ingress,
-    /// The enforcement of NetworkPolicies
+    /// The enforcement of NetworkPolicies on this node
     NetworkPolicy,
 }
 

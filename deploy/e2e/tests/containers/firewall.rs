@@ -34,7 +34,10 @@ fn a_node_without_a_firewall_starts_only_if_network_policies_are_disabled() -> R
         ensure!(is_reported && server.shell("kubectl get nodes -o name")?.is_empty(), "{damage}\n{log}");
     }
     let (server, _) = start("no-policies", DAMAGES[1].0, &["--disable=network-policy"])?;
-    server.until("kubectl get nodes -o name", "node/real\n").with_context(|| server.diagnostics())
+    server.until("kubectl get nodes -o name", "node/real\n").with_context(|| server.diagnostics())?;
+    // Other nodes still need the resolved policies.
+    server.apply(DENY_ALL)?;
+    server.until_holds("kubectl -n kube-node-lease get configmaps -o name", "configmap/network-policy-")
 }
 
 #[test]

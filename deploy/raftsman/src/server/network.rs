@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// Competes for the lease of the network controllers, unless all are disabled.
+///
+/// The leader resolves NetworkPolicies even if its own node does not enforce them, because the new pods of other nodes wait for that.
 pub(super) fn start_controllers(config: &Config, api: &Handle, informers: InformerFactory, elections: &Elections) {
     let components = [Component::LoadBalancer, Component::Ingress, Component::NetworkPolicy];
     let [has_load_balancer, has_ingress, has_policies] = components.map(|one| !config.disabled.contains(&one));
@@ -41,9 +43,7 @@ pub(super) fn start_controllers(config: &Config, api: &Handle, informers: Inform
         let recorder = Recorder::start(client.clone(), NAME, &term);
         let context = Context { client, informers: informers.clone(), recorder, term };
         addresses::start(&context, options.clone());
-        if has_policies {
-            policies::start(&context);
-        }
+        policies::start(&context);
         std::future::ready(())
     });
 }
