@@ -30,9 +30,6 @@ const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 const ADDRESS_CALLS_MAX: usize = outbound::CALLS_MAX / 2;
 /// Time for which a response of the webhook is used; the default of kube-apiserver.
 const WEBHOOK_CACHE_TIME: Duration = Duration::from_secs(120);
-/// Memory of a user and its audiences, above which the token is reviewed for each request. It is enough for about 250 groups.
-/// Many webhooks repeat the audiences of a TokenReview, which its client chooses.
-const CACHED_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Authentication {
@@ -193,15 +190,13 @@ impl Webhook {
             .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
         if status["authenticated"] != true || user.username.is_empty() {
-            self.rejected.put(&review, (), WEBHOOK_CACHE_TIME);
+            self.rejected.put(&review, (), 0, WEBHOOK_CACHE_TIME);
             return Ok(None);
         }
         let named = UserInfo::new(user.username, user.groups.unwrap_or_default());
         let user = Arc::new(UserInfo { uid: user.uid, extra: user.extra.unwrap_or_default(), ..named });
         let verified = Verified { user, audiences: jwt::texts(&status["audiences"])? };
-        if memory_bytes(&verified) <= CACHED_BYTES_MAX {
-            self.accepted.put(&review, verified.clone(), WEBHOOK_CACHE_TIME);
-        }
+        self.accepted.put(&review, verified.clone(), memory_bytes(&verified), WEBHOOK_CACHE_TIME);
         Ok(Some(verified))
     }
 }
@@ -212,4 +207,17 @@ fn memory_bytes(verified: &Verified) -> usize {
     let extra = extra.keys().chain(extra.values().flatten());
     let texts = [name, uid].into_iter().chain(groups).chain(extra).chain(&verified.audiences);
     texts.map(|text| size_of::<String>() + text.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_extra_values_and_audiences_count_as_memory_of_a_response() {
+        let texts = vec![String::new(); 1_000];
+        let extra = BTreeMap::from([("key".to_owned(), texts.clone())]);
+        let user = Arc::new(UserInfo { groups: texts.clone(), extra, ..UserInfo::default() });
+        assert!(memory_bytes(&Verified { user, audiences: texts }) > 3_000 * size_of::<String>());
+    }
 }

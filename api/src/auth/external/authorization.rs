@@ -231,11 +231,8 @@ impl Webhook {
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
         let reason = str_or_empty(&status, &["reason"]).chars().take(REASON_CHARS_MAX).collect();
         let opinion = Opinion { allows, reason, error: String::new() };
-        self.cache.put(
-            &review,
-            opinion.clone(),
-            if allows == Some(true) { self.allowed_time } else { self.other_time },
-        );
+        let lifetime = if allows == Some(true) { self.allowed_time } else { self.other_time };
+        self.cache.put(&review, opinion.clone(), opinion.reason.len(), lifetime);
         Ok(opinion)
     }
 }

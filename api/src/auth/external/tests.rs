@@ -156,22 +156,19 @@ async fn a_webhook_reviews_each_unknown_token_once() {
 }
 
 #[tokio::test]
-async fn large_responses_of_the_token_webhook_are_not_cached() {
-    let server = Server::start(|_, review| {
-        let texts = |token: &str| vec!["a"; if review["spec"]["token"] == token { 1_000 } else { 1 }];
-        let user = json!({"username": "jane", "groups": texts("groups"), "extra": {"key": texts("extra")}});
-        json!({"status": {"authenticated": true, "user": user, "audiences": texts("audiences")}})
+async fn the_token_of_a_user_with_many_groups_is_reviewed_once() {
+    let server = Server::start(|_, _| {
+        let groups: Vec<String> = (0..1_000).map(|number| format!("CN={number},OU=Groups,DC=example,DC=com")).collect();
+        json!({"status": {"authenticated": true, "user": {"username": "jane", "groups": groups}}})
     })
     .await;
     let folder = TempDir::new().unwrap();
     let tokens =
         load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
-    for (token, calls) in [("small", 1), ("audiences", 2), ("groups", 2), ("extra", 2)] {
-        for _ in 0..2 {
-            assert_eq!(tokens.verify(token, &["a".to_owned()]).await.unwrap().user.name, "jane");
-        }
-        assert_eq!(server.take().len(), calls, "{token}");
+    for _ in 0..2 {
+        assert_eq!(tokens.verify("token", &[]).await.unwrap().user.name, "jane");
     }
+    assert_eq!(server.take().len(), 1);
 }
 
 // proves: SE-07
