@@ -8,6 +8,7 @@ mod tests;
 use crate::{Context, NAME};
 use api_client::events::Level;
 use api_client::isolation::{DATA_KEY, LABEL, NAMESPACE, Policy};
+use api_client::selector::selector_size;
 use api_client::worker::{self, Next};
 use api_client::{Budget, Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
@@ -30,6 +31,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(50);
 const NAMESPACE_BYTES_MAX: usize = 32_000_000;
 /// Maximum size of the pod selector of a policy that does not fit into [`NAMESPACE_BYTES_MAX`]. A larger one is left out.
 const EXCESS_SELECTOR_BYTES_MAX: usize = 1000;
+/// Added to these sizes for each label, expression and value of a pod selector, because every node keeps it in decoded form.
+const SELECTOR_PART_BYTES: usize = 100;
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -131,10 +134,11 @@ impl Controller {
         if wanted.selector.is_none() {
             warning = warning.or(Some("The pod selector is too long; new pods can start before they are isolated"));
         }
-        if !self.reserve(&key, text.len()) {
+        let decoded_bytes = selector_size(wanted.selector.as_ref()) * SELECTOR_PART_BYTES;
+        if !self.reserve(&key, text.len() + decoded_bytes) {
             wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
-            if serde_json::to_vec(&wanted.selector).map_err(kube::Error::SerdeError)?.len() > EXCESS_SELECTOR_BYTES_MAX
-            {
+            let selector = serde_json::to_vec(&wanted.selector).map_err(kube::Error::SerdeError)?;
+            if selector.len() + decoded_bytes > EXCESS_SELECTOR_BYTES_MAX {
                 wanted.selector = None;
             }
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;

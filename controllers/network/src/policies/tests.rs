@@ -323,8 +323,10 @@ async fn a_policy_beyond_the_limit_of_its_namespace_keeps_only_a_short_selector(
     let server = Server::default();
     let controller = controller(&server);
     assert!(controller.reserve(&Key::new("a", "large"), NAMESPACE_BYTES_MAX));
+    // Enough for the text of a long selector, but not for its decoded form.
+    assert!(controller.reserve(&Key::new("c", "large"), NAMESPACE_BYTES_MAX - 10_000));
     for (namespace, name, count, is_kept) in
-        [("a", "short", 1, true), ("a", "long", 500, false), ("b", "long", 500, true)]
+        [("a", "short", 1, true), ("a", "long", 500, false), ("b", "long", 500, true), ("c", "long", 500, false)]
     {
         let selector = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": vec!["value"; count]}]});
         let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"podSelector": selector}});
