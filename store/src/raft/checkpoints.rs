@@ -69,9 +69,13 @@ impl Checkpoints {
         self.latest().map_or_else(|| self.state.snapshot_meta(), |latest| latest.covers.clone())
     }
 
-    /// The latest checkpoint if it covers `position`, or else a new one. Blocks while the state is flushed.
+    /// The latest checkpoint if it covers `position`, or else a new one. Blocks while the state is flushed. Fails while the
+    /// database is known to be damaged.
     pub(crate) fn share(&self, position: Option<LogId>) -> io::Result<Arc<Checkpoint>> {
         let _making = self.making.lock();
+        if self.state.is_suspended() {
+            return Err(io::Error::other("the database of this member is damaged"));
+        }
         if let Some(latest) = self.latest().filter(|latest| latest.covers.last_log_id >= position) {
             return Ok(latest);
         }
@@ -161,6 +165,16 @@ mod tests {
         tokio::time::advance(IDLE_MAX).await;
         checkpoints.remove_idle();
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn a_damaged_database_is_not_shared() {
+        let directory = tempfile::tempdir().unwrap();
+        let checkpoints = checkpoints(directory.path());
+        apply(&checkpoints, 1);
+        assert!(checkpoints.share(Some(position(1))).is_ok());
+        assert!(checkpoints.state.suspend());
+        assert!(checkpoints.share(Some(position(1))).is_err());
     }
 
     #[tokio::test]

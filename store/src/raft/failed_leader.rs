@@ -15,6 +15,7 @@ use super::leadership::Leadership;
 use super::state_machine::Raft;
 use super::types::Vote;
 use crate::peer::{Target, Transport};
+use crate::state::State;
 
 /// Heartbeats that must be missing before the leader's machine is asked for a connection.
 const MISSING_HEARTBEATS_MIN: u32 = 3;
@@ -22,6 +23,7 @@ const MISSING_HEARTBEATS_MIN: u32 = 3;
 /// Watches the leader while this member is a follower.
 pub(crate) struct FailedLeaderWatch {
     pub(crate) raft: Raft,
+    pub(crate) state: Arc<State>,
     pub(crate) leadership: Leadership,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) heartbeat_interval: Duration,
@@ -78,6 +80,7 @@ impl FailedLeaderWatch {
         // For a member other than the named successor, this only ends the lease.
         let end_lease = TransferLeaderRequest::new(leader.vote, leader.target.id, None);
         drop(self.raft.handle_transfer_leader(end_lease).await?);
-        if is_next { self.raft.trigger().elect(true).await } else { Ok(()) }
+        // openraft starts a triggered election even while elections are disabled.
+        if is_next && !self.state.is_suspended() { self.raft.trigger().elect(true).await } else { Ok(()) }
     }
 }

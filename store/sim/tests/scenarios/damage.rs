@@ -29,3 +29,20 @@ async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let (response, ()) = tokio::join!(read, found);
     assert_eq!(response.unwrap_err(), Error::UNHEALTHY);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_ends() {
+    let (cluster, leading, _) = start_three(16).await;
+    let followers = [(leading + 1) % 3, (leading + 2) % 3];
+    for member in followers {
+        assert!(get(&cluster, member).await.is_some());
+    }
+    for member in followers {
+        cluster.running(member).unwrap().member.suspend();
+    }
+    cluster.crash(leading);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    for member in followers {
+        assert!(!cluster.running(member).unwrap().member.status().is_leader);
+    }
+}

@@ -112,6 +112,7 @@ impl PreparedReplica {
         };
         let failed_leader = FailedLeaderWatch {
             raft: raft.clone(),
+            state: Arc::clone(&state),
             leadership: leadership.clone(),
             transport: Arc::clone(&transport),
             heartbeat_interval: config.heartbeat_interval,
