@@ -77,6 +77,9 @@ pub(crate) enum SendError {
     /// The log after the checkpoint was purged: the receiver would need another one at once.
     #[error("the log behind the snapshot was purged before it arrived")]
     Outdated,
+    /// No repair was begun, because the receiver needs a regular snapshot.
+    #[error("the member is behind the purged log and gets a regular snapshot first")]
+    Behind,
 }
 
 impl fmt::Debug for SnapshotData {

@@ -98,6 +98,10 @@ impl Replica {
         let target = Target { id, urls: node.peer_urls };
         let suspend = codec::encode(&Question::Suspend);
         self.transport.call(&target, Method::Compare, suspend, HASH_TIMEOUT).await?;
+        // A member receives one snapshot at a time. A repair would cancel the regular one, which also ends the suspension.
+        if self.acknowledged_by(id) < self.log.purged() {
+            return Err(SendError::Behind);
+        }
         snapshot::send_repair(
             &*self.transport,
             &target,
