@@ -127,7 +127,7 @@ impl LocalStore {
 
     /// Waits until this member shows everything that was committed when the call was made. Its database may be found damaged
     /// meanwhile.
-    async fn linearize(&self) -> Result<()> {
+    pub(crate) async fn linearize(&self) -> Result<()> {
         self.replica.linearize().await?;
         self.check_serving()
     }

@@ -62,6 +62,8 @@ impl LocalStore {
         self.check_serving()?;
         let permit = Arc::clone(self.backups()).try_acquire_owned().map_err(|_| Error::TOO_MANY_REQUESTS)?;
         let confirmed = self.replica().linearize().await;
+        // The database may have been found damaged meanwhile.
+        self.check_serving()?;
         if let Err(error) = &confirmed {
             tracing::warn!(%error, "no quorum confirmed the newest revision: the backup may lack the newest writes");
         }

@@ -52,8 +52,9 @@ pub(super) async fn chunks(
     store: Arc<LocalStore>,
     request: pb::RangeRequest,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send, Status> {
+    store.check_serving().map_err(status)?;
     if !request.serializable {
-        store.replica().linearize().await.map_err(status)?;
+        store.linearize().await.map_err(status)?;
     }
     let state = Arc::clone(store.replica().state());
     let chosen = tokio::task::spawn_blocking(move || state.choose_now(&request)).await;
