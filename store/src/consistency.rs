@@ -133,7 +133,7 @@ async fn repair(replica: &Arc<Replica>, member: u64) {
     }
 }
 
-/// Stops all reads and writes, as etcd does: clients could get wrong data from any member.
+/// Stops all writes, as etcd does: any member could have wrong data. Reads are still served.
 async fn raise_alarm(replica: &Replica) {
     if !replica.state().mvcc().alarms().list(pb::AlarmType::Corrupt).is_empty() {
         return;
