@@ -46,3 +46,19 @@ async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_end
         assert!(!cluster.running(member).unwrap().member.status().is_leader);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
+    let (cluster, leading, damaged) = start_three(16).await;
+    cluster.network.cut(id(&cluster, damaged), id(&cluster, leading));
+    let running = cluster.running(damaged).unwrap();
+    let backups = running.member.backups();
+    let save = backups.save(Vec::new(), |_| Ok(std::io::sink()));
+    let found = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        running.member.suspend();
+        cluster.network.heal();
+    };
+    let (saved, ()) = tokio::join!(save, found);
+    assert_eq!(saved.map(drop).unwrap_err().to_string(), Error::UNHEALTHY.to_string());
+}
