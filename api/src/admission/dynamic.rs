@@ -99,6 +99,8 @@ impl Request<'_> {
                 let before = object.clone();
                 self.repeat_built_in(object).await?;
                 rounds.changes += usize::from(before != *object);
+                // The second round can wait for a long time.
+                drop(before);
                 rounds.is_second = true;
                 let checked_changes = rounds.changes;
                 self.round(object, &mut rounds).await?;

@@ -5,6 +5,7 @@ use crate::audit::Record;
 use crate::auth::UserInfo;
 use crate::fairness::ReleasableSeats;
 use crate::filters::request_info::RequestInfo;
+use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
 use api_machinery::patch::PatchCost;
@@ -34,6 +35,8 @@ pub struct RequestContext {
     pub(crate) patch_cost: OnceLock<PatchCost>,
     /// Memory of the decoded body. Set only if the written object cannot have more new values than the body.
     pub(crate) new_values_bytes: OnceLock<usize>,
+    /// Memory reserved for the values that mutating policies and webhooks have added to the object.
+    pub(crate) growth: Mutex<Option<Reserved>>,
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,
     warnings: Mutex<Vec<String>>,
@@ -54,6 +57,7 @@ impl RequestContext {
             seats: OnceLock::new(),
             patch_cost: OnceLock::new(),
             new_values_bytes: OnceLock::new(),
+            growth: Mutex::new(None),
             is_authorized: AtomicBool::new(false),
             warnings: Mutex::new(Vec::new()),
             snapshot: OnceLock::new(),

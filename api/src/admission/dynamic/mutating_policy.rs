@@ -8,7 +8,7 @@ use super::request::Request;
 use super::view::View;
 use api_machinery::patch::{self, JsonPatchError};
 use api_machinery::status::Status;
-use api_machinery::{apply, cel, meta};
+use api_machinery::{apply, cel};
 use serde_json::Value;
 
 pub(super) async fn run(
@@ -26,16 +26,16 @@ pub(super) async fn run(
     for binding in &bound.bindings {
         let params = binding.select(request, object, param_kind).await;
         for param in tolerate(request, object, policy, Some(binding), params)? {
+            let id = format!("{}/{}/{}", policy.name, binding.name, param.name());
+            if !rounds.is_due(&id) {
+                continue;
+            }
             let read = match param.read(request).await {
                 Ok(read) => Ok(Some(read)),
                 Err(InputError::Overloaded(status)) => return Err(status),
                 Err(InputError::Unreadable(status)) => Err(status.message),
             };
             let Some((params, _memory)) = tolerate(request, object, policy, Some(binding), read)? else { continue };
-            let id = format!("{}/{}/{}", policy.name, binding.name, meta::name(&params));
-            if !rounds.is_due(&id) {
-                continue;
-            }
             let mut view = View::new(request, kind, object).await?;
             let matches = policy.scope.matches(&view, &params).await?;
             if tolerate(request, object, policy, Some(binding), matches)? {

@@ -204,12 +204,17 @@ impl Binding {
 }
 
 impl Param<'_> {
+    /// Empty if the policy is evaluated without a parameter.
+    pub(super) fn name(&self) -> &str {
+        self.object.as_ref().map_or("", |(_, stored)| stored.name())
+    }
+
     /// The decoded parameter and its memory, which stays reserved while the evaluation waits, for example for the slow lane.
     pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), InputError> {
         let Some((kind, stored)) = &self.object else { return Ok((Value::Null, None)) };
         // A user can create any number of parameters, and the work for each grows with its size and that of the object.
         if !self.is_first {
-            tokio::task::yield_now().await;
+            request.registry.wait_for_turn(request.cx.user).await;
         }
         let shown = request.registry.show(request.cx.user, kind, Arc::clone(stored)).await?;
         let (mut object, memory) = request.registry.decode(request.cx, kind, &shown).await?;

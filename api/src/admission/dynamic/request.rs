@@ -7,10 +7,11 @@ use crate::auth::user::NETWORK_CONTROLLER;
 use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
+use api_machinery::codec::memory_bytes;
 use api_machinery::status::Status;
 use api_storage::Stored;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Namespace and name of the network controller's Lease.
 const NETWORK_LEASE: (&str, &str) = ("kube-system", "raftsman-network-controller");
@@ -47,6 +48,8 @@ pub(crate) struct Request<'a> {
     /// The kind in the path of the request.
     pub(super) requested: &'a Kind,
     pub(super) operation: Operation<'a>,
+    /// Memory of the object before its first mutation.
+    unmutated_bytes: OnceLock<usize>,
 }
 
 impl<'a> Request<'a> {
@@ -60,7 +63,7 @@ impl<'a> Request<'a> {
         let config = registry.dynamic_admission().config()?;
         let http = cx.request.filter(|_| !is_exempt(kind) && !is_resolved_network_policy(kind, cx))?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
-        Some(Self { registry, config, cx, http, kind, requested, operation })
+        Some(Self { registry, config, cx, http, kind, requested, operation, unmutated_bytes: OnceLock::new() })
     }
 
     pub(super) fn served(&self) -> &'a Kinds {
@@ -118,6 +121,21 @@ impl<'a> Request<'a> {
         options["apiVersion"] = "meta.k8s.io/v1".into();
         options["dryRun"] = json!(self.cx.dry_run.then_some(["All"]));
         without_empty(options)
+    }
+
+    /// Reserves the memory that all mutations so far have added to the object, until the HTTP request ends. It counts twice, because
+    /// the next mutation works on a copy.
+    ///
+    /// # Errors
+    /// 429 if the memory is used up.
+    pub(super) fn reserve_growth(&self, before: &Value, after: &Value) -> Result<(), Status> {
+        let unmutated_bytes = *self.unmutated_bytes.get_or_init(|| memory_bytes(before));
+        let bytes = 2 * memory_bytes(after).saturating_sub(unmutated_bytes);
+        let mut growth = self.http.growth.lock();
+        // Released first, because the new amount includes it.
+        *growth = None;
+        *growth = Some(self.registry.memory().reserve(self.cx.user.owner(), bytes)?);
+        Ok(())
     }
 
     /// Adds an annotation to the audit event. `make` returns its key and value.

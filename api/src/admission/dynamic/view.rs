@@ -86,7 +86,8 @@ impl<'a> View<'a> {
     /// Replaces the object with a changed one. It is checked and defaulted like the body of a request, and pruned now or later.
     ///
     /// # Errors
-    /// 500 if it is no object of the kind, or exceeds the size or depth of a request body; 413 if its defaults are too large.
+    /// 500 if it is no object of the kind, or exceeds the size or depth of a request body; 413 if its defaults are too large;
+    /// 429 if there is no memory for its growth.
     pub(super) fn replace(&mut self, mut changed: Value) -> Result<(), Status> {
         if !changed.is_object() || value::encoded_bytes(&changed) > OBJECT_BYTES_MAX {
             return Err(Status::internal_error("the result of the patch is no object, or is too large"));
@@ -115,6 +116,7 @@ impl<'a> View<'a> {
             keep(&mut changed["metadata"], &self.object["metadata"], "managedFields");
             self.request.http.warn(INVALID_OWNERS);
         }
+        self.request.reserve_growth(&self.object, &changed)?;
         self.object = Cow::Owned(changed);
         Ok(())
     }

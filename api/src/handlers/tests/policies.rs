@@ -232,6 +232,64 @@ async fn large_parameters_count_as_memory_whatever_the_failure_policy() {
     }
 }
 
+/// A server with small parameters, each of which makes a policy set 300 KB of arguments in a Deployment.
+async fn with_growing_policy(params: usize) -> Server {
+    let server = Server::start().await;
+    for index in 0..params {
+        let param = with(map(&format!("m{index}")), json!({"data": {"k": "x".repeat(10_000)}}));
+        server.post(MAPS, &param).await.expect(201);
+    }
+    let expression = "[JSONPatch{op: 'add', path: '/spec/template/spec/containers/0/args', \
+        value: lists.range(30).map(i, params.data.k)}]";
+    mutate_by_all_maps(&server, expression).await;
+    server
+}
+
+/// Configures a JSON patch that runs once for each ConfigMap, and starts the caches.
+async fn mutate_by_all_maps(server: &Server, expression: &str) {
+    let spec = json!({"failurePolicy": "Ignore", "reinvocationPolicy": "Never",
+        "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    server.policy("mutating", spec, json!({"paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}})).await;
+    server.try_deployment().await.expect(201);
+}
+
+#[tokio::test]
+async fn the_growth_of_a_mutated_object_counts_as_memory_whatever_the_failure_policy() {
+    let server = with_growing_policy(1).await;
+    let memory = server.handlers.registry().memory();
+    let all = memory.reserve(server.user.owner(), 4 * codec::DECODED_BYTES_MAX).expect("no request is in flight");
+    assert_eq!(server.try_deployment().await.code, 429);
+    drop(all);
+    server.try_deployment().await.expect(201);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_further_parameters_wait_for_a_turn_and_the_growth_stays_reserved() {
+    for (params, waits) in [(1, false), (2, true)] {
+        let server = with_growing_policy(params).await;
+        let registry = server.handlers.registry();
+        // Keeps the turn until it is polled again.
+        let mut turn = Box::pin(tokio::task::unconstrained(registry.wait_for_turn(&server.user)));
+        assert!(futures::poll!(&mut turn).is_pending());
+        let mut create = Box::pin(server.try_deployment());
+        assert_eq!(tokio::time::timeout(Duration::from_secs(1), &mut create).await.is_err(), waits);
+        assert_eq!(registry.memory().reserve("other", 4 * codec::DECODED_BYTES_MAX).is_err(), waits);
+    }
+}
+
+#[tokio::test]
+async fn the_second_round_reads_no_parameters_of_a_policy_that_runs_once() {
+    let server = Server::start().await;
+    for index in 0..50 {
+        server.post(MAPS, &map(&format!("m{index}"))).await.expect(201);
+    }
+    mutate_by_all_maps(&server, "[JSONPatch{op: 'replace', path: '/spec/replicas', value: 7}]").await;
+    let (reply, polls) = count_polls(server.try_deployment()).await;
+    assert_eq!(reply.expect(201)["spec"]["replicas"], 7);
+    assert!(polls < 90, "{polls} polls");
+}
+
 #[tokio::test]
 async fn a_policy_sees_the_defaults_of_a_token_request() {
     let (server, path) = (Server::start().await, "/api/v1/namespaces/default/serviceaccounts/default/token");
