@@ -24,13 +24,13 @@ const NEW_FOLDER_MODE: u32 = 0;
 const PERMISSIONS: u32 = 0o7777;
 /// The setgid bit, which a new folder inherits from its parent. Volumes with an `fsGroup` have it.
 const INHERITED_MODE: u32 = 0o2000;
-/// Maximum number of folders that are created for one pod in volumes in memory. Each takes about 1 KB, which counts neither
-/// for the size of the volume nor for the pod's cgroup.
-const MEMORY_FOLDERS_MAX: u64 = 4_096;
+/// Maximum number of folders that are created for one pod in volumes in memory and in generated volumes. Each takes about 1 KB
+/// of memory or a block of the disk, which counts for no other limit of the pod.
+const FOLDERS_MAX: u64 = 4_096;
 /// File in the pod's folder whose length is the number of such folders. `created-folders.HASH` has the share of one volume.
-const MEMORY_FOLDERS_FILE: &str = "created-folders";
-/// The type that `statfs` reports for a tmpfs.
-const TMPFS_MAGIC: FsWord = 0x0102_1994;
+const FOLDERS_FILE: &str = "created-folders";
+/// The types that `statfs` reports for tmpfs and hugetlbfs.
+const MEMORY_FILE_SYSTEMS: [FsWord; 2] = [0x0102_1994, 0x9584_58f6];
 
 /// A `subPath` cannot be mounted.
 #[derive(Debug, thiserror::Error)]
@@ -42,10 +42,11 @@ pub struct Error {
 }
 
 /// Opens `path` in a volume of the pod. Missing folders are created with the mode of the volume's folder.
+/// `is_generated` is true for a volume with generated files, such as a ConfigMap.
 ///
 /// # Errors
 /// The path leads out of the volume, or cannot be created.
-pub fn open(pod_folder: &Path, volume: &Path, path: &str) -> Result<OwnedFd, Error> {
+pub fn open(pod_folder: &Path, volume: &Path, path: &str, is_generated: bool) -> Result<OwnedFd, Error> {
     let unprepared = |source: io::Error| Error { step: "prepare subPath", source };
     let not_made = |source: io::Error| Error { step: "create subPath directory", source };
     // `O_PATH` does not open the file itself, so a volume that is a FIFO does not block.
@@ -61,7 +62,7 @@ pub fn open(pod_folder: &Path, volume: &Path, path: &str) -> Result<OwnedFd, Err
         match beneath(&root, &done.join(name)) {
             Ok(_) => {}
             Err(Errno::NOENT) => {
-                count_new_folder(pod_folder, volume, &root).map_err(not_made)?;
+                count_new_folder(pod_folder, volume, &root, is_generated).map_err(not_made)?;
                 make(&root, &done, Path::new(name)).map_err(not_made)?;
             }
             Err(error) => return Err(unprepared(error.into())),
@@ -78,29 +79,31 @@ fn beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
     openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve)
 }
 
-/// Enforces [`MEMORY_FOLDERS_MAX`]. The counts are kept in files, because the folders outlast restarts of the agent. These files
+/// Enforces [`FOLDERS_MAX`]. The counts are kept in files, because the folders outlast restarts of the agent. These files
 /// are sparse, so they need no free blocks.
-fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd) -> io::Result<()> {
-    if fstatfs(root)?.f_type != TMPFS_MAGIC {
+fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd, is_generated: bool) -> io::Result<()> {
+    // On a disk, an emptyDir is measured, and the other volumes can be filled by their containers anyway.
+    if !is_generated && !MEMORY_FILE_SYSTEMS.contains(&fstatfs(root)?.f_type) {
         return Ok(());
     }
     // A pod with only host paths has no folder yet.
     fs::create_dir_all(pod_folder)?;
     let counter = |name: &str| fs::File::options().create(true).append(true).open(pod_folder.join(name));
     let hash = Sha256::digest(volume.as_os_str().as_encoded_bytes());
-    let (of_pod, of_volume) = (counter(MEMORY_FOLDERS_FILE)?, counter(&format!("{MEMORY_FOLDERS_FILE}.{hash:x}"))?);
+    let (of_pod, of_volume) = (counter(FOLDERS_FILE)?, counter(&format!("{FOLDERS_FILE}.{hash:x}"))?);
     let counted = of_volume.metadata()?.len();
     // A missing folder may only have been moved. But each remaining one has an inode.
     let remaining = used_inodes(root)?.map_or(counted, |inodes| inodes.min(counted));
     let total = of_pod.metadata()?.len().saturating_sub(counted) + remaining;
-    if total >= MEMORY_FOLDERS_MAX {
-        return Err(io::Error::other(format!("the pod has {MEMORY_FOLDERS_MAX} folders for mounts in memory")));
+    if total >= FOLDERS_MAX {
+        return Err(io::Error::other(format!("the pod has {FOLDERS_MAX} folders for mounts")));
     }
     of_volume.set_len(remaining + 1)?;
     of_pod.set_len(total + 1)
 }
 
-/// The number of inodes in a tmpfs, without its top folder. `None` with the option `nr_inodes=0`, which turns off the counting.
+/// The number of inodes in a file system, without its top folder. `None` if it does not count them, such as a hugetlbfs or
+/// a tmpfs with the option `nr_inodes=0`.
 fn used_inodes(root: &OwnedFd) -> io::Result<Option<u64>> {
     let found = fstatvfs(root)?;
     Ok(found.f_files.saturating_sub(found.f_ffree).checked_sub(1))
@@ -149,24 +152,25 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
-        super::open(tempfile::tempdir().unwrap().path(), volume, path)
+        super::open(tempfile::tempdir().unwrap().path(), volume, path, false)
     }
 
     #[test]
     fn the_folders_of_a_pod_in_memory_are_limited() {
         let (pod, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path);
-        for number in 0..MEMORY_FOLDERS_MAX / 2 {
+        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path, false);
+        for number in 0..FOLDERS_MAX / 2 {
             open(&format!("{number}/inner")).unwrap();
         }
         assert_eq!(open("more").unwrap_err().step, "create subPath directory");
         open("0/inner").unwrap();
     }
 
-    /// A tmpfs with the capacity of one page.
+    /// A file system in memory, which is mounted until it is dropped.
     struct Memory(PathBuf);
 
     impl Memory {
+        /// Mounts a tmpfs with the capacity of one page.
         fn mount(folder: PathBuf) -> Self {
             fs::create_dir(&folder).unwrap();
             mounts::memory(&folder, 0o777, None, Some(1)).unwrap();
@@ -187,17 +191,30 @@ mod tests {
         }
         let pod = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| Memory::mount(pod.path().join(name)));
-        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part");
-        for _ in 0..=MEMORY_FOLDERS_MAX {
+        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part", false);
+        for _ in 0..=FOLDERS_MAX {
             open(&first).unwrap();
             fs::remove_dir(first.0.join("part")).unwrap();
         }
-        for number in 0..MEMORY_FOLDERS_MAX {
+        for number in 0..FOLDERS_MAX {
             open(&first).unwrap();
             fs::rename(first.0.join("part"), first.0.join(number.to_string())).unwrap();
         }
         assert!(open(&first).is_err());
         assert!(open(&second).is_err());
+    }
+
+    #[test]
+    fn folders_in_huge_pages_count_for_the_limit() {
+        let pod = tempfile::tempdir().unwrap();
+        let volume = Memory(pod.path().join("volume"));
+        fs::create_dir(&volume.0).unwrap();
+        if let Err(error) = mounts::huge_pages(&volume.0, 0o777, None, 2 << 20) {
+            return eprintln!("skipped: failed to mount a hugetlbfs: {error}");
+        }
+        fs::File::create(pod.path().join(FOLDERS_FILE)).unwrap().set_len(FOLDERS_MAX - 1).unwrap();
+        super::open(pod.path(), &volume.0, "last", false).unwrap();
+        assert!(super::open(pod.path(), &volume.0, "more", false).is_err());
     }
 
     #[test]
@@ -208,7 +225,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let [disk, volume] = ["disk", "volume"].map(|name| Memory::mount(root.path().join(name)));
         fs::write(disk.0.join("large"), vec![1_u8; 1 << 20]).unwrap_err();
-        super::open(&disk.0, &volume.0, "part").unwrap();
+        super::open(&disk.0, &volume.0, "part", false).unwrap();
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub(crate) async fn mounts(
         let volume = volumes.get(mount.name.as_str()).copied();
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
+        let is_generated = has_generated_files(volume);
         let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
         if let Some(source) = &volume.image
             && !mounts::is_mounted_async(&host).await.map_err(|error| error.to_string())?
@@ -56,7 +57,7 @@ pub(crate) async fn mounts(
             let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
-                let part = sub_path::open(&folder, &volume, &part);
+                let part = sub_path::open(&folder, &volume, &part, is_generated);
                 fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
@@ -64,7 +65,7 @@ pub(crate) async fn mounts(
             mounted.map_err(|error| failed(error.step, &error))?;
             host = target;
         }
-        if has_generated_files(volume) {
+        if is_generated {
             generated.insert(absolute(&mount.mount_path));
         }
         list.push(Mount {
@@ -201,5 +202,23 @@ mod tests {
         );
         mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
         assert_eq!(["a/b", "d", "a/b/c", "f"].map(|path| folder.join(path).is_dir()), [true, true, false, false]);
+    }
+
+    #[tokio::test]
+    async fn folders_in_a_config_map_count_for_the_limit() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = volume_folder(root.path(), "u1", "configmap", "cm");
+        fs::create_dir_all(&folder).unwrap();
+        // The pod may create one more folder.
+        fs::write(pod_folder(root.path(), "u1").join("created-folders"), vec![0_u8; 4_095]).unwrap();
+        let volumes = json!([{"name": "cm", "configMap": {"name": "x"}}, {"name": "e", "emptyDir": {}}]);
+        let inside = json!([{"name": "cm", "mountPath": "/app"}, {"name": "e", "mountPath": "/app/a/b"}]);
+        let first = pod(volumes.clone(), inside);
+        mounts(root.path(), &first, &first.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
+        assert_eq!(["a", "a/b"].map(|path| folder.join(path).is_dir()), [true, false]);
+
+        let second = pod(volumes, json!([{"name": "cm", "mountPath": "/app", "subPath": "c"}]));
+        let outcome = mounts(root.path(), &second, &second.spec.as_ref().unwrap().containers[0], |_| None).await;
+        assert!(outcome.is_err_and(|message| message.starts_with("failed to create subPath directory")));
     }
 }

@@ -16,7 +16,7 @@ pub(super) fn create_mount_points(pod_folder: &Path, mut mounts: Vec<Mount>, gen
             && let Ok(inside) = path.strip_prefix(&outer.container_path)
             // A file can only be mounted on a file of the volume.
             && !Path::new(&mount.host_path).metadata().is_ok_and(|found| !found.is_dir())
-            && let Err(error) = sub_path::open(pod_folder, Path::new(&outer.host_path), &inside.to_string_lossy())
+            && let Err(error) = sub_path::open(pod_folder, Path::new(&outer.host_path), &inside.to_string_lossy(), true)
         {
             tracing::warn!(volume = outer.host_path, %error, "failed to create a mount point");
         }
