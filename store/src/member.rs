@@ -253,6 +253,11 @@ impl Member {
         self.replica.suspend();
     }
 
+    #[cfg(test)]
+    pub(crate) fn local_store(&self) -> Arc<LocalStore> {
+        Arc::clone(&self.store)
+    }
+
     /// Stops serving, flushes the state, closes the log and releases the data directory. Requests under way fail.
     pub async fn shut_down(&self) {
         let mut lock = self.lock.lock().await;

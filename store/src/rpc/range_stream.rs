@@ -91,3 +91,22 @@ impl Rest {
         Ok((response, (!last).then_some(self)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_suspended_member_streams_no_range() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &supervisor).await.unwrap();
+        member.local_store().replica().suspend();
+        for serializable in [true, false] {
+            let request = pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
+            let rejected = chunks(member.local_store(), request).await.err();
+            assert_eq!(rejected.map(|status| status.code()), Some(tonic::Code::Unavailable));
+        }
+        member.shut_down().await;
+    }
+}
