@@ -134,7 +134,13 @@ proptest! {
         }
         if let Ok(selector) = FieldSelector::parse(&text) {
             let again = FieldSelector::parse(&selector.to_string()).unwrap();
-            prop_assert_eq!(again.to_string(), selector.to_string());
+            // As in kube-apiserver, terms are sorted by their text. So the order can change, because `==` is printed as `=`.
+            let terms = |selector: &FieldSelector| {
+                let mut terms: Vec<String> = selector.to_string().split(',').map(String::from).collect();
+                terms.sort();
+                terms
+            };
+            prop_assert_eq!(terms(&again), terms(&selector));
         }
     }
 
