@@ -40,11 +40,12 @@ async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_end
     for member in followers {
         cluster.running(member).unwrap().member.suspend();
     }
+    // A suspended leader would soon hand over, so only the terms show an election.
+    let terms = || followers.map(|member| cluster.running(member).unwrap().member.status().term);
+    let before = terms();
     cluster.crash(leading);
     tokio::time::sleep(Duration::from_secs(10)).await;
-    for member in followers {
-        assert!(!cluster.running(member).unwrap().member.status().is_leader);
-    }
+    assert_eq!(terms(), before);
 }
 
 #[tokio::test(start_paused = true)]
