@@ -36,7 +36,7 @@ const STRUCTURAL: [(&str, &str); 13] = [
 
 /// Validates the `openAPIV3Schema` at `path`.
 pub fn check(schema: &Value, path: &Path) -> ErrorList {
-    let mut patterns = Patterns::default();
+    let mut patterns = Patterns::of_new_schema();
     let root = Node::compile(schema, true, &mut patterns);
     let mut checker = Checker { errors: ErrorList::new(), patterns, nodes: 0, steps: 0, budget: rules::budget() };
     checker.root(schema, path);

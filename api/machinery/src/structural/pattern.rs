@@ -7,6 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Different patterns in one schema; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
+/// Cost of compiling the patterns of a new schema, in the units of CEL: less than a second. Patterns beyond it are invalid.
+const COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
 const BYTES_MAX: usize = 2 << 20;
 /// Patterns of one schema that may need more, such as `\p{L}{1,256}`, and the memory of each.
@@ -17,6 +19,8 @@ const LARGE_BYTES_MAX: usize = 32 << 20;
 pub(super) struct Patterns {
     all: HashMap<String, Arc<Pattern>>,
     large: Arc<AtomicUsize>,
+    /// `None` for a stored schema, which must stay usable whatever its patterns cost.
+    cost_left: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -28,16 +32,33 @@ pub(super) struct Pattern {
 }
 
 impl Patterns {
+    pub(super) fn of_new_schema() -> Self {
+        Self { cost_left: Some(COST_MAX), ..Self::default() }
+    }
+
     pub(super) fn get(&mut self, text: &str) -> Arc<Pattern> {
-        let compiled = match self.all.len() < PATTERNS_MAX {
-            true => OnceLock::new(),
-            false => Err(format!("the schema has more than {PATTERNS_MAX} different patterns")).into(),
+        if let Some(known) = self.all.get(text) {
+            return Arc::clone(known);
+        }
+        let compiled = match self.admit(text) {
+            Ok(()) => OnceLock::new(),
+            Err(why) => OnceLock::from(Err(why)),
         };
-        Arc::clone(
-            self.all.entry(text.to_owned()).or_insert_with(|| {
-                Arc::new(Pattern { text: text.to_owned(), compiled, large: Arc::clone(&self.large) })
-            }),
-        )
+        let pattern = Arc::new(Pattern { text: text.to_owned(), compiled, large: Arc::clone(&self.large) });
+        self.all.insert(text.to_owned(), Arc::clone(&pattern));
+        pattern
+    }
+
+    /// Counts a further pattern against the limits of the schema.
+    fn admit(&mut self, text: &str) -> Result<(), String> {
+        if self.all.len() >= PATTERNS_MAX {
+            return Err(format!("the schema has more than {PATTERNS_MAX} different patterns"));
+        }
+        if let Some(left) = &mut self.cost_left {
+            *left =
+                left.checked_sub(GoRegex::cost(text)).ok_or("the patterns of the schema take too long to compile")?;
+        }
+        Ok(())
     }
 }
 

@@ -212,6 +212,24 @@ fn a_pattern_may_repeat_a_class_of_unicode() {
 }
 
 #[test]
+fn the_patterns_of_a_new_schema_share_a_limit_for_their_compilation() {
+    let schema = |count: usize, class: &str| {
+        let field = |index: usize| json!({"type": "string", "pattern": format!("(?i){index}|{}", class.repeat(64))});
+        let fields: Value = (0..count).map(|index| (format!("f{index}"), field(index))).collect();
+        json!({"type": "object", "properties": fields})
+    };
+    // This character is charged like a large class, but compiles quickly.
+    let (few, many) = (schema(7, r"\x{100}"), schema(8, r"\x{100}"));
+    assert_eq!(check(&few, &Path::root("s")).aggregate(), None);
+    for costly in [&many, &schema(1, r"\p{Any}")] {
+        let message = check(costly, &Path::root("s")).aggregate().unwrap_or_default();
+        assert!(message.contains("take too long to compile"), "{message}");
+    }
+    let stored = Node::root(&many);
+    assert_eq!(stored.validate(&json!({"f7": "7"}), None).aggregate(), None);
+}
+
+#[test]
 fn the_end_of_the_year_9999_is_a_valid_time() {
     let schema =
         r#"{type: string, format: date-time, x-validations: [{rule: "self > timestamp('2000-01-01T00:00:00Z')"}]}"#;

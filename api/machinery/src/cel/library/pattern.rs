@@ -78,6 +78,11 @@ impl Compiled {
         Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape: translation.shape })
     }
 
+    /// The part of the cost of [`Self::new`] that its memory limit does not bound.
+    pub(crate) fn cost(pattern: &str) -> usize {
+        parsing_cost(pattern).saturating_add(folding_cost(pattern))
+    }
+
     /// The work of a search in a text of this length, as a number of bytes to read.
     pub(crate) fn search_bytes(&self, bytes: usize) -> usize {
         self.shape.search_steps(bytes) / SEARCH_STEPS_PER_BYTE
@@ -139,15 +144,11 @@ fn pattern<'c>(a: &Args<'c, '_>) -> Outcome<Cow<'c, Compiled>> {
 
 /// Calls `charge` with the costs of each attempt, before it is made.
 fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outcome<Compiled> {
-    let classes = match has_flags(pattern) {
-        true => large_classes(pattern) * FOLDED_CLASS_COST + ascii_classes(pattern) * FOLDED_ASCII_CLASS_COST,
-        false => large_classes(pattern) * LARGE_CLASS_COST,
-    };
-    let unions = unions_cost(pattern);
+    let parsing = parsing_cost(pattern);
     for bytes_max in COMPILED_BYTES_MAX {
-        charge(pattern.len() * 10 + classes + unions + bytes_max / COMPILED_UNIT_BYTES)?;
+        charge(parsing + bytes_max / COMPILED_UNIT_BYTES)?;
         // This cost is known only after a translation, for which the first charge has paid.
-        charge(translate(pattern).map_or(0, |translation| translation.folded_characters) / FOLDED_CHARACTERS_PER_UNIT)?;
+        charge(folding_cost(pattern))?;
         match Compiled::new(pattern, bytes_max) {
             Ok(compiled) => return Ok(compiled),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -155,6 +156,19 @@ fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outco
         }
     }
     Err(failed("error parsing regexp: expression too large"))
+}
+
+fn parsing_cost(pattern: &str) -> usize {
+    let classes = match has_flags(pattern) {
+        true => large_classes(pattern) * FOLDED_CLASS_COST + ascii_classes(pattern) * FOLDED_ASCII_CLASS_COST,
+        false => large_classes(pattern) * LARGE_CLASS_COST,
+    };
+    pattern.len() * 10 + classes + unions_cost(pattern)
+}
+
+/// The cost of looking up the other cases of the code points in ranges.
+fn folding_cost(pattern: &str) -> usize {
+    translate(pattern).map_or(0, |translation| translation.folded_characters) / FOLDED_CHARACTERS_PER_UNIT
 }
 
 /// The cost of joining classes, as in `[\pL\d]` or `\pL|\d`. The crate `regex` sorts all ranges again for each class that it adds.
