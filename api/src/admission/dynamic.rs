@@ -98,7 +98,10 @@ impl Request<'_> {
             if rounds.changes > 0 {
                 let before = object.clone();
                 self.repeat_built_in(object).await?;
-                rounds.changes += usize::from(before != *object);
+                if before != *object {
+                    self.reserve_growth(&before, object)?;
+                    rounds.changes += 1;
+                }
                 // The second round can wait for a long time.
                 drop(before);
                 rounds.is_second = true;
@@ -165,7 +168,7 @@ impl Request<'_> {
     async fn repeat_built_in(&self, object: &mut Value) -> Result<(), Status> {
         match self.operation {
             Operation::Create if self.kind.info.stored && self.cx.subresource.is_none() => {
-                // The request keeps the memory that the first run has reserved.
+                // The caller reserves the additions as a part of the growth of the object.
                 super::create(self.registry, self.kind, self.cx, object).await.map(drop)
             }
             Operation::Update(old, part) => super::update(self.registry, self.kind, self.cx, part, object, old).await,

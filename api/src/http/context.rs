@@ -35,7 +35,8 @@ pub struct RequestContext {
     pub(crate) patch_cost: OnceLock<PatchCost>,
     /// Memory of the decoded body. Set only if the written object cannot have more new values than the body.
     pub(crate) new_values_bytes: OnceLock<usize>,
-    /// Memory reserved for the values that mutating policies and webhooks have added to the object.
+    /// Memory reserved for the values that mutating policies and webhooks have added to the object, also through the second
+    /// run of the built-in plugins.
     pub(crate) growth: Mutex<Option<Reserved>>,
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,

@@ -278,6 +278,39 @@ async fn only_further_parameters_wait_for_a_turn_and_the_growth_stays_reserved()
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_defaults_of_containers_that_a_mutation_adds_stay_reserved() {
+    let server = Server::start().await;
+    let defaults: Value = (0..100).map(|index| (format!("example.com/r{index}"), json!("1"))).collect();
+    let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Container", "default": defaults}]}});
+    server.post("/api/v1/namespaces/default/limitranges", &range).await.expect(201);
+    let for_pods = |spec: Value| with(spec, json!({"matchConstraints": {"resourceRules": rules("pods")}}));
+    let expression = "lists.range(20).map(i, JSONPatch{op: 'add', path: '/spec/containers/-', \
+        value: {'name': 'c' + string(i), 'image': 'i'}})";
+    let mutation = json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}});
+    let mutating = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
+    server.policy("mutating", for_pods(mutating), json!({})).await;
+
+    // The second parameter of this policy makes the request wait for a turn after all mutations.
+    for name in ["a", "b"] {
+        server.post(MAPS, &map(name)).await.expect(201);
+    }
+    let validating =
+        json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}, "validations": [{"expression": "true"}]});
+    let binding =
+        json!({"validationActions": ["Deny"], "paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    server.policy("validating", for_pods(validating), binding).await;
+    server.post(PODS, &pod("first")).await.expect(201);
+
+    let (registry, second) = (server.handlers.registry(), pod("second"));
+    // Keeps the turn until it is polled again.
+    let mut turn = Box::pin(tokio::task::unconstrained(registry.wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    let mut create = Box::pin(server.post(PODS, &second));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut create).await.is_err());
+    assert!(registry.memory().reserve("other", 4 * codec::DECODED_BYTES_MAX).is_err());
+}
+
 #[tokio::test]
 async fn the_second_round_reads_no_parameters_of_a_policy_that_runs_once() {
     let server = Server::start().await;
