@@ -22,7 +22,7 @@ pub mod intstr;
 pub mod jsonpath;
 pub mod list;
 pub mod machines;
-mod message;
+pub mod message;
 pub mod meta;
 pub mod names;
 pub mod partial;

@@ -1,4 +1,4 @@
-//! Limits the texts of error messages. Lengths are those in JSON, where a control character takes six bytes.
+//! Limits the texts of error messages and audit events. Lengths are those in JSON, where a control character takes six bytes.
 
 use std::fmt::{self, Display, Write};
 
@@ -16,10 +16,11 @@ pub(crate) fn shortened(value: impl Display, bytes_max: usize) -> String {
     out.text
 }
 
-/// As [`shortened`], without a copy of a text that fits.
-pub(crate) fn cut(text: &mut String, bytes_max: usize) {
+/// Shortens a text that is too long, and marks it as kube-apiserver marks a user agent in an audit event.
+pub fn cut(text: &mut String, bytes_max: usize) {
     if json_bytes(text) > bytes_max {
         *text = shortened(text.as_str(), bytes_max);
+        text.shrink_to_fit();
     }
 }
 

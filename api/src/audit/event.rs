@@ -9,6 +9,7 @@ use crate::auth::user::ANONYMOUS;
 use crate::filters::authorize::is_health_or_version;
 use ::http::{HeaderMap, header};
 use api_machinery::gotext::quote;
+use api_machinery::message::cut;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::time::format_micros;
@@ -301,15 +302,6 @@ impl Event {
 
     fn time(&self, stage: Stage, now: Timestamp) -> Timestamp {
         if stage == Stage::RequestReceived { self.received } else { now }
-    }
-}
-
-/// Shortens a text that is too long, and marks it as kube-apiserver marks a user agent.
-pub(super) fn cut(text: &mut String, bytes_max: usize) {
-    if text.len() > bytes_max {
-        text.truncate(text.floor_char_boundary(bytes_max));
-        text.push_str("...TRUNCATED");
-        text.shrink_to_fit();
     }
 }
 

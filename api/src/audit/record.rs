@@ -1,6 +1,6 @@
 //! The record of one request, from its arrival to the end of its response.
 
-use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, UNAUTHENTICATED_BYTES_MAX, cut};
+use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, UNAUTHENTICATED_BYTES_MAX};
 use super::objects::{self, Collected, OBJECT_BYTES_MAX};
 use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode, managed_fields};
@@ -10,6 +10,7 @@ use crate::http::{Body, respond};
 use crate::registry::memory::Reserved;
 use ::http::{HeaderMap, Response, StatusCode};
 use api_machinery::codec;
+use api_machinery::message::cut;
 use api_machinery::status::{SUCCESS, Status, reason};
 use bytes::Bytes;
 use jiff::Timestamp;
