@@ -1,10 +1,11 @@
 //! PodGroup (beta): pods that are to be scheduled together, by a scheduler that supports it.
 
-use crate::registry::strategy::{Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
-use crate::resources::value::{has, int, remove, text};
-use crate::resources::{check, lifecycle};
+use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
+use crate::resources::value::{has, int, list, name, remove, text};
+use crate::resources::{cells, check, lifecycle};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::value;
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// Highest priority outside of the system classes.
@@ -64,6 +65,34 @@ impl Strategy for PodGroup {
         validate_spec(&new["spec"], &old["spec"], &path, &mut errors);
         errors
     }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            Column::NAME,
+            Column::new("Policy", "string"),
+            Column::new("Workload", "string"),
+            Column::new("Status", "string"),
+            Column::AGE,
+        ];
+        COLUMNS
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        let spec = &object["spec"];
+        let policy = if has(&spec["schedulingPolicy"], "gang") { "Gang" } else { "Basic" };
+        let workload = cells::or_none(text(&spec["workloadRef"], "workloadName").to_owned());
+        vec![name(object).into(), policy.into(), workload.into(), status_cell(object).into(), cells::age(object, now)]
+    }
+}
+
+fn status_cell(group: &Value) -> &str {
+    let condition = |kind: &str| list(&group["status"], "conditions").iter().find(|one| text(one, "type") == kind);
+    match (condition("DisruptionTarget"), condition("PodGroupInitiallyScheduled")) {
+        (Some(disruption), _) => text(disruption, "reason"),
+        (None, Some(scheduled)) if text(scheduled, "status") == "True" => "Scheduled",
+        (None, Some(_)) => "Unschedulable",
+        (None, None) => "Pending",
+    }
 }
 
 pub(super) fn drop_disabled(spec: &mut Value) {
@@ -111,5 +140,29 @@ pub(super) fn validate_spec(spec: &Value, old: &Value, path: &Path, errors: &mut
 fn either(union: &Value, [one, other]: [&str; 2], path: &Path, errors: &mut ErrorList) {
     if has(union, one) == has(union, other) {
         errors.push(Error::invalid_hidden(path, format!("must specify exactly one of: `{one}`, `{other}`")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::testing::row;
+
+    #[test]
+    fn a_row_shows_the_policy_the_workload_and_the_progress_of_a_group() {
+        let basic = json!({"schedulingPolicy": {"basic": {}}});
+        let gang = json!({"schedulingPolicy": {"gang": {"minCount": 2}}, "workloadRef": {"workloadName": "w"}});
+        let scheduled = |status: &str| json!({"type": "PodGroupInitiallyScheduled", "status": status});
+        let disrupted = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"});
+        for (spec, conditions, wanted) in [
+            (&basic, json!([]), "Basic | <none> | Pending"),
+            (&gang, json!([scheduled("False")]), "Gang | w | Unschedulable"),
+            (&gang, json!([scheduled("True")]), "Gang | w | Scheduled"),
+            (&gang, json!([scheduled("True"), disrupted]), "Gang | w | PreemptionByScheduler"),
+        ] {
+            let metadata = json!({"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"});
+            let group = json!({"metadata": metadata, "spec": spec, "status": {"conditions": conditions}});
+            assert_eq!(row(&PodGroup, &group, "2026-01-01T00:00:01Z"), format!("a | {wanted} | 1s"));
+        }
     }
 }

@@ -1,11 +1,12 @@
 //! Workload (beta): the templates for the PodGroups of an application.
 
 use super::pod_group::{drop_disabled, validate_spec};
-use crate::registry::strategy::{KindInfo, Strategy};
-use crate::resources::check;
+use crate::registry::strategy::{Column, KindInfo, Strategy};
 use crate::resources::value::{by_text, child, has, items_mut, list, remove, text};
+use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::names;
+use api_machinery::{meta, names};
+use jiff::Timestamp;
 use serde_json::Value;
 
 const TEMPLATES: &str = "podGroupTemplates";
@@ -59,6 +60,14 @@ impl Strategy for Workload {
         }
         errors
     }
+
+    fn columns(&self) -> &'static [Column] {
+        &[Column::NAME, Column::AGE]
+    }
+
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        vec![meta::name(object).into(), cells::age(object, now)]
+    }
 }
 
 fn validate_owner(owner: &Value, path: &Path, errors: &mut ErrorList) {
@@ -69,5 +78,18 @@ fn validate_owner(owner: &Value, path: &Path, errors: &mut ErrorList) {
         let (value, path) = (text(owner, field), path.child(field));
         check::required(value, &path, errors);
         check::add_invalid(names::is_path_segment_name(value), value, &path, errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::testing::row;
+    use serde_json::json;
+
+    #[test]
+    fn a_row_shows_the_age_of_a_workload() {
+        let workload = json!({"metadata": {"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z"}});
+        assert_eq!(row(&Workload, &workload, "2026-01-01T00:00:01Z"), "a | 1s");
     }
 }
