@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Different patterns in one schema; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
-/// Cost of compiling the patterns of a new schema, in the units of CEL: less than a second. Patterns beyond it are invalid.
+/// Limit for the sum of [`GoRegex::cost`] over the different patterns of a new schema. Patterns beyond it are invalid.
+/// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
 const COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
 const BYTES_MAX: usize = 2 << 20;
@@ -74,6 +75,26 @@ impl Pattern {
                 GoRegex::new(&self.text, LARGE_BYTES_MAX)
             }
             outcome => outcome,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_schema_may_have_the_maximum_number_of_usual_patterns() {
+        for usual in [
+            r"^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?\.){1,10}[a-z]{2,63}(/[\w.~%-]{1,1000})?$",
+            r"^(?i)(abort|warn|[a-z]\w{0,252})?$",
+            r"^[\p{L}\p{Z}\p{N}_.:/=+@-]{1,256}$",
+        ] {
+            let mut patterns = Patterns::of_new_schema();
+            for index in 0..PATTERNS_MAX {
+                // Only a rejected pattern has a result before its first use.
+                assert!(patterns.get(&format!("{usual}|{index}")).compiled.get().is_none(), "{usual} {index}");
+            }
         }
     }
 }
