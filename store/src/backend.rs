@@ -45,6 +45,8 @@ use crate::probe;
 /// Names the generation in use; replaced atomically when a snapshot is installed.
 const CURRENT_FILE: &str = "CURRENT_GENERATION";
 const GENERATION_PREFIX: &str = "generation-";
+/// An empty file in the directory of a database that was found damaged. It is removed with that directory, and is in no checkpoint.
+const DAMAGED_FILE: &str = "DAMAGED";
 /// How long closing waits for readers, and how often it checks for them.
 const CLOSE_TIMEOUT: Duration = if cfg!(simulation) { Duration::ZERO } else { Duration::from_secs(5) };
 const CLOSE_POLL: Duration = Duration::from_millis(1);
@@ -181,6 +183,24 @@ impl Generation {
 
     fn database(&self) -> io::Result<&Database> {
         self.database.as_ref().ok_or_else(|| io::Error::new(io::ErrorKind::BrokenPipe, "the state is closed"))
+    }
+
+    /// Identifies this database among those that the process has opened.
+    pub(crate) fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Records on disk that this database is damaged. Blocks.
+    pub(crate) fn mark_damaged(&self) -> io::Result<()> {
+        // A closed generation has no directory.
+        self.database()?;
+        write_durably(&self.path.join(DAMAGED_FILE), &[])
+    }
+
+    /// The file of [`Self::mark_damaged`], if it exists.
+    pub(crate) fn damage_mark(&self) -> io::Result<Option<PathBuf>> {
+        let path = self.path.join(DAMAGED_FILE);
+        Ok(path.try_exists()?.then_some(path))
     }
 
     /// Makes everything written so far durable, all columns at one point. Fails without an attempt if the disk has too little

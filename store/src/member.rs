@@ -249,8 +249,8 @@ impl Member {
 
     /// Takes this member out of service, as after a comparison that has found its database damaged.
     #[cfg(simulation)]
-    pub fn suspend(&self) {
-        self.replica.suspend();
+    pub async fn suspend(&self) {
+        self.replica.suspend().await;
     }
 
     #[cfg(test)]

@@ -60,8 +60,8 @@ pub(crate) struct State {
     flushed: Mutex<Position>,
     /// True while any alarm is active.
     alarmed: AtomicBool,
-    /// True while the database is known to be damaged.
-    suspended: watch::Sender<bool>,
+    /// Number of the generation that was found damaged, until the member has resumed with another one.
+    suspended: watch::Sender<Option<u64>>,
 }
 
 /// Log position of the state.
@@ -112,6 +112,11 @@ impl State {
         commit_seconds: Histogram,
     ) -> io::Result<Self> {
         let backend = Backend::open(root)?;
+        let damage_mark = backend.generation().damage_mark()?;
+        if let Some(path) = &damage_mark {
+            tracing::error!(mark = %path.display(), "the database was found damaged earlier, and is not repaired yet");
+        }
+        let suspended = damage_mark.map(|_| backend.generation().number());
         let recovered = backend.generation().recover()?;
         let mut mvcc = recovered.mvcc;
         mvcc.set_load_previous(false);
@@ -131,7 +136,7 @@ impl State {
             swept: watch::Sender::new(0),
             watch_progress_notify_interval,
             running: AtomicBool::new(false),
-            suspended: watch::Sender::new(false),
+            suspended: watch::Sender::new(suspended),
             commit_seconds,
         })
     }
@@ -159,25 +164,32 @@ impl State {
         self.alarmed.load(Ordering::Relaxed)
     }
 
-    /// Marks the database as damaged: nothing may be read from it. Returns false if it was marked already.
-    pub(crate) fn suspend(&self) -> bool {
-        !self.suspended.send_replace(true)
+    /// Marks the database as damaged: nothing may be read from it. Returns it, unless the state was suspended already.
+    pub(crate) fn suspend(&self) -> Option<Arc<Generation>> {
+        let generation = self.generation();
+        let is_new = self.suspended.send_if_modified(|damaged| {
+            let is_new = damaged.is_none();
+            *damaged = damaged.or(Some(generation.number()));
+            is_new
+        });
+        is_new.then_some(generation)
     }
 
-    /// Marks the database as intact. Returns false if it was not marked as damaged.
+    /// Ends the suspension if the damaged database was replaced. Returns true if it has ended now.
     pub(crate) fn resume(&self) -> bool {
-        self.suspended.send_replace(false)
+        let current = self.generation().number();
+        self.suspended.send_if_modified(|damaged| damaged.take_if(|number| *number < current).is_some())
     }
 
     /// True while the database is known to be damaged.
     pub(crate) fn is_suspended(&self) -> bool {
-        *self.suspended.borrow()
+        self.suspended.borrow().is_some()
     }
 
     /// Waits while the database is known to be damaged.
     pub(crate) async fn wait_intact(&self) {
         // The sender lives in self: the wait cannot fail.
-        let _ = self.suspended.subscribe().wait_for(|suspended| !*suspended).await;
+        let _ = self.suspended.subscribe().wait_for(Option::is_none).await;
     }
 
     /// Measures the bytes on disk.

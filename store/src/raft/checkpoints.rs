@@ -173,7 +173,7 @@ mod tests {
         let checkpoints = checkpoints(directory.path());
         apply(&checkpoints, 1);
         assert!(checkpoints.share(Some(position(1))).is_ok());
-        assert!(checkpoints.state.suspend());
+        assert!(checkpoints.state.suspend().is_some());
         assert!(checkpoints.share(Some(position(1))).is_err());
     }
 

@@ -114,15 +114,11 @@ impl SnapshotReceiver {
                 // The files may hold entries that were applied while the sender made them.
                 let meta = prepared.meta();
                 let snapshot = SnapshotData::Received(Box::new(prepared));
-                let before = Arc::downgrade(&state.generation());
                 let response = raft
                     .install_full_snapshot(vote.into(), Snapshot { meta, snapshot })
                     .await
                     .map_err(|error| error.to_string())?;
-                // openraft ignores a snapshot that has nothing new. Then a damaged database is still there.
-                if !std::ptr::eq(before.as_ptr(), Arc::as_ptr(&state.generation())) {
-                    resume(state, raft);
-                }
+                resume(state, raft);
                 Ok(codec::encode(&Installed { vote: (&response.vote).into() }))
             }
         }
@@ -171,10 +167,11 @@ impl SnapshotReceiver {
     }
 }
 
-/// Returns a member to service if its database was damaged before.
+/// Returns a member to service if its damaged database was replaced. That is not certain after a snapshot: openraft ignores one that
+/// has nothing new.
 fn resume(state: &State, raft: &Raft) {
-    raft.runtime_config().elect(true);
     if state.resume() {
+        raft.runtime_config().elect(true);
         tracing::info!("the database of this member was replaced: it serves clients again");
     }
 }

@@ -101,7 +101,7 @@ mod tests {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
         let member = crate::start(config, &supervisor).await.unwrap();
-        member.local_store().replica().suspend();
+        member.local_store().replica().suspend().await;
         for serializable in [true, false] {
             let request = pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
             let rejected = chunks(member.local_store(), request).await.err();

@@ -106,3 +106,24 @@ fn many_keys_are_counted_on_a_thread_for_blocking_work_even_with_a_small_limit()
         assert_eq!((response.kvs.len(), response.count), (1, 2_500));
     });
 }
+
+#[test]
+fn a_suspension_ends_only_with_another_database() {
+    let folder = tempfile::tempdir().unwrap();
+    let state = open(folder.path());
+    apply(&state, 1);
+    state.suspend().unwrap().mark_damaged().unwrap();
+    drop(state);
+
+    let state = open(folder.path());
+    assert!(!state.resume());
+    assert!(state.is_suspended());
+    let copy = state.backend().transient("copy");
+    state.generation().checkpoint(&copy).unwrap();
+    state.install(state.prepare(&copy).unwrap()).unwrap();
+    assert!(state.suspend().is_none(), "a repeated report of the leader must not mark the new database");
+    assert!(state.resume());
+    drop(state);
+
+    assert!(!open(folder.path()).is_suspended());
+}

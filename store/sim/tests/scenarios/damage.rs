@@ -14,6 +14,21 @@ async fn start_three(seed: u64) -> (Cluster, usize, usize) {
     (cluster, leading, (leading + 1) % 3)
 }
 
+/// Reads from the member's own database, which needs no leader.
+async fn read_locally(cluster: &Cluster, member: usize) -> Result<(), Error> {
+    let running = cluster.running(member).unwrap();
+    let request = pb::RangeRequest { key: "key".into(), serializable: true, ..Default::default() };
+    call(&running, running.store.range(request)).await.map(drop)
+}
+
+async fn wait_for_service(cluster: &Cluster, member: usize) {
+    let until = Instant::now() + TIMEOUT;
+    while read_locally(cluster, member).await.is_err() {
+        assert!(Instant::now() < until, "member {member} stays suspended");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 // proves: ST-28
 #[tokio::test(start_paused = true)]
 async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
@@ -23,7 +38,7 @@ async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let read = call(&running, running.store.range(pb::RangeRequest { key: "key".into(), ..Default::default() }));
     let found = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        running.member.suspend();
+        running.member.suspend().await;
         cluster.network.heal();
     };
     let (response, ()) = tokio::join!(read, found);
@@ -38,7 +53,7 @@ async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_end
         assert!(get(&cluster, member).await.is_some());
     }
     for member in followers {
-        cluster.running(member).unwrap().member.suspend();
+        cluster.running(member).unwrap().member.suspend().await;
     }
     // A suspended leader would soon hand over, so only the terms show an election.
     let terms = || followers.map(|member| cluster.running(member).unwrap().member.status().term);
@@ -57,9 +72,40 @@ async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let save = backups.save(Vec::new(), |_| Ok(std::io::sink()));
     let found = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        running.member.suspend();
+        running.member.suspend().await;
         cluster.network.heal();
     };
     let (saved, ()) = tokio::join!(save, found);
     assert_eq!(saved.map(drop).unwrap_err().to_string(), Error::UNHEALTHY.to_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspension_survives_restarts_until_the_database_is_replaced() {
+    let (cluster, leading, _) = start_three(16).await;
+    let followers = [(leading + 1) % 3, (leading + 2) % 3];
+    // All logs become equal, so that the intact member can be elected again.
+    wait_for_version(&cluster, version::NEWEST).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for member in followers {
+        cluster.running(member).unwrap().member.suspend().await;
+    }
+    let terms = || followers.map(|member| cluster.running(member).unwrap().member.status().term);
+    let before = terms();
+    for member in 0..3 {
+        cluster.crash(member);
+    }
+    for member in followers {
+        cluster.start(member).await.unwrap();
+        assert_eq!(read_locally(&cluster, member).await, Err(Error::UNHEALTHY));
+    }
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(terms(), before, "a suspended member has campaigned");
+
+    cluster.start(leading).await.unwrap();
+    for member in followers {
+        wait_for_service(&cluster, member).await;
+    }
+    cluster.crash(followers[0]);
+    cluster.start(followers[0]).await.unwrap();
+    assert_eq!(read_locally(&cluster, followers[0]).await, Ok(()));
 }

@@ -96,6 +96,7 @@ impl PreparedReplica {
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
+        raft.runtime_config().elect(!state.is_suspended());
         let leadership = Leadership::new(&raft, Arc::clone(&state), config.election_timeout);
         let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (read_queue, reads) = mpsc::channel(WAITING_READS_MAX);
