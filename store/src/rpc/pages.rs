@@ -106,8 +106,9 @@ impl Check {
         match self {
             Self::DataCorruption if is_corrupt => Err("alarm activated: CORRUPT".into()),
             Self::NonLearner if store.is_learner() => Err("not supported for learner".into()),
-            Self::NonLearner => Ok(()),
-            Self::DataCorruption | Self::SerializableRead => store.check_intact().map_err(|error| error.to_string()),
+            // The alarms were read from the local state. A suspended member counts as live: a restart would cancel its repair.
+            Self::NonLearner | Self::SerializableRead => Ok(()),
+            Self::DataCorruption => store.check_intact().map_err(|error| error.to_string()),
             Self::LinearizableRead => {
                 store.check_serving().map_err(|error| error.to_string())?;
                 store.replica().linearize().await.map_err(|error| error.to_string())
@@ -152,4 +153,21 @@ fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> R
     response.headers_mut().insert(header::CONTENT_LENGTH, length);
     response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(kind));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_suspended_member_is_live_but_not_ready() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &supervisor).await.unwrap();
+        let store = member.local_store();
+        store.replica().suspend().await;
+        assert_eq!(run(&store, LIVEZ, "").await.status(), StatusCode::OK);
+        assert_eq!(run(&store, READYZ, "").await.status(), StatusCode::SERVICE_UNAVAILABLE);
+        member.shut_down().await;
+    }
 }
