@@ -39,6 +39,8 @@ pub(crate) struct Checkpoint {
     directory: TransientDirectory,
     /// Everything up to here is in the copy. Entries applied while it was made may be in it too.
     covers: SnapshotMeta,
+    /// Number of the database that was copied.
+    generation: u64,
 }
 
 impl Checkpoint {
@@ -46,8 +48,9 @@ impl Checkpoint {
         // Read first: what is applied meanwhile may or may not be in the copy.
         let covers = state.snapshot_meta();
         let directory = TransientDirectory::outgoing(state);
-        state.generation().checkpoint(directory.path())?;
-        Ok(Self { directory, covers })
+        let generation = state.generation();
+        generation.checkpoint(directory.path())?;
+        Ok(Self { directory, covers, generation: generation.number() })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -86,9 +89,12 @@ impl Checkpoints {
         Ok(checkpoint)
     }
 
-    /// True if a member that installs this checkpoint can follow the log from there on.
+    /// True if a member that installs this checkpoint can follow the log from there on, and the copied database was neither found
+    /// damaged nor replaced since.
     pub(crate) fn is_current(&self, checkpoint: &Checkpoint) -> bool {
-        self.log.purged() <= checkpoint.covers.last_log_id
+        !self.state.is_suspended()
+            && checkpoint.generation == self.state.generation().number()
+            && self.log.purged() <= checkpoint.covers.last_log_id
     }
 
     /// The last entry that receivers of the latest checkpoint have: they need the log after it.
@@ -175,6 +181,23 @@ mod tests {
         assert!(checkpoints.share(Some(position(1))).is_ok());
         assert!(checkpoints.state.suspend().is_some());
         assert!(checkpoints.share(Some(position(1))).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_checkpoint_of_a_damaged_database_is_withdrawn_and_not_used_after_the_repair() {
+        let directory = tempfile::tempdir().unwrap();
+        let checkpoints = checkpoints(directory.path());
+        let state = &checkpoints.state;
+        apply(&checkpoints, 1);
+        let damaged = checkpoints.share(Some(position(1))).unwrap();
+        assert!(state.suspend().is_some());
+        assert!(!checkpoints.is_current(&damaged), "a running transfer must stop");
+
+        let repair = state.backend().transient("repair");
+        state.generation().checkpoint(&repair).unwrap();
+        state.install(state.prepare(&repair).unwrap()).unwrap();
+        assert!(state.resume());
+        assert!(!Arc::ptr_eq(&damaged, &checkpoints.share(Some(position(1))).unwrap()));
     }
 
     #[tokio::test]

@@ -74,8 +74,8 @@ pub(crate) enum SendError {
     /// The checkpoint cannot be made or read.
     #[error("cannot read the state: {0}")]
     Local(#[from] io::Error),
-    /// The log after the checkpoint was purged: the receiver would need another one at once.
-    #[error("the log behind the snapshot was purged before it arrived")]
+    /// The checkpoint must not be installed any more, see [`Checkpoints::is_current`].
+    #[error("the log after the snapshot was purged, or its database was found damaged, before it arrived")]
     Outdated,
     /// No repair was begun, because the receiver needs a regular snapshot.
     #[error("the member is behind the purged log and gets a regular snapshot first")]
