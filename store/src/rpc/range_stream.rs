@@ -71,6 +71,7 @@ pub(super) async fn chunks(
 
 impl Rest {
     async fn next(mut self) -> Result<(pb::RangeStreamResponse, Option<Self>), Status> {
+        self.store.check_intact().map_err(status)?;
         let (state, chunk) = (Arc::clone(self.store.replica().state()), self.plan.split_first(self.rows));
         let fetched = tokio::task::spawn_blocking(move || state.fetch_now(chunk)).await;
         let fetched = fetched.map_err(|_| status(Error::STOPPED))?.map_err(status)?;
@@ -95,13 +96,17 @@ impl Rest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::StreamExt;
 
     #[tokio::test]
     async fn a_suspended_member_streams_no_range() {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
         let member = crate::start(config, &supervisor).await.unwrap();
+        let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        let mut opened = Box::pin(chunks(member.local_store(), request).await.unwrap());
         member.local_store().replica().suspend().await;
+        assert_eq!(opened.next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
         for serializable in [true, false] {
             let request = pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
             let rejected = chunks(member.local_store(), request).await.err();
