@@ -1,6 +1,7 @@
 //! Members whose database was found damaged: out of service until it is replaced.
 
 use store_client::Error;
+use store_sim::cluster::CATCH_UP_ENTRIES;
 
 use super::*;
 
@@ -108,4 +109,31 @@ async fn a_suspension_survives_restarts_until_the_database_is_replaced() {
     cluster.crash(followers[0]);
     cluster.start(followers[0]).await.unwrap();
     assert_eq!(read_locally(&cluster, followers[0]).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_does_not_cancel_the_snapshot_of_a_member_behind_the_purged_log() {
+    let (cluster, leading, behind) = start_three(16).await;
+    assert!(get(&cluster, behind).await.is_some());
+    cluster.crash(behind);
+    for _ in 0..2 * CATCH_UP_ENTRIES {
+        put(&cluster, leading, "missed").await.unwrap();
+    }
+    // The log is kept for a member until it has been silent for a while.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.running(leading).unwrap().member.flush().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    // No snapshot arrives until the next comparison, after which the leader tries to repair the member all the time.
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3600));
+    cluster.start(behind).await.unwrap();
+    cluster.running(behind).unwrap().member.suspend().await;
+    tokio::time::sleep(Duration::from_secs(70)).await;
+
+    cluster.network.heal();
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3));
+    cluster.network.record(Method::Snapshot);
+    wait_for_service(&cluster, behind).await;
+    assert_eq!(cluster.network.take_recorded().len(), 3, "one transfer has a beginning, one piece and an end");
+    assert_eq!(get(&cluster, behind).await, Some(Bytes::from_static(b"missed")));
 }
