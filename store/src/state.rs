@@ -202,6 +202,11 @@ impl State {
         self.mvcc.read()
     }
 
+    /// Like [`Self::mvcc`], but gives up after `limit`: a write holds the lock for as long as the disk hangs.
+    pub(crate) fn try_mvcc(&self, limit: Duration) -> Option<RwLockReadGuard<'_, Mvcc>> {
+        self.mvcc.try_read_for(limit)
+    }
+
     pub(crate) fn revision(&self) -> i64 {
         self.mvcc.read().revision()
     }

@@ -3,22 +3,28 @@
 use prometheus::core::{Collector, Desc};
 use prometheus::{IntGauge, proto};
 use std::sync::Weak;
+use std::time::Duration;
+use store_mvcc::Mvcc;
 
 use crate::raft::Replica;
 
+/// How long a request waits for the lock of the index. After that, the response lacks the gauges that need it.
+const INDEX_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// A gauge, and the function that reads its value.
-type Reading = (IntGauge, fn(&Replica) -> i64);
+type Reading<Source> = (IntGauge, fn(&Source) -> i64);
 
 /// All gauges of a member; without values once it was dropped.
 #[derive(Clone)]
 pub(super) struct Gauges {
     replica: Weak<Replica>,
-    readings: Vec<Reading>,
+    readings: Vec<Reading<Replica>>,
+    index_readings: Vec<Reading<Mvcc>>,
 }
 
 impl Gauges {
     pub(super) fn new(replica: Weak<Replica>) -> Self {
-        let readings: Vec<Reading> = vec![
+        let readings: Vec<Reading<Replica>> = vec![
             (gauge("etcd_server_has_leader", "1 if a leader is known."), |replica| {
                 i64::from(replica.term_and_leader().1 != 0)
             }),
@@ -44,13 +50,6 @@ impl Gauges {
             (gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the state that are in use."), |replica| {
                 signed(replica.state().generation().live_bytes())
             }),
-            (gauge("etcd_debugging_mvcc_keys_total", "Keys, deleted ones too until they are compacted."), |replica| {
-                replica.state().mvcc().key_count() as i64
-            }),
-            (gauge("etcd_debugging_mvcc_current_revision", "Current revision."), |replica| replica.state().revision()),
-            (gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction."), |replica| {
-                replica.state().compacted_revision()
-            }),
             (gauge("etcd_debugging_mvcc_watcher_total", "Watchers."), |replica| {
                 replica.state().hub().watchers().0 as i64
             }),
@@ -69,23 +68,41 @@ impl Gauges {
             // `etcdctl check datascale` reads it.
             (gauge("process_resident_memory_bytes", "Resident memory size in bytes."), |_| resident_bytes()),
         ];
-        Self { replica, readings }
+        let index_readings: Vec<Reading<Mvcc>> = vec![
+            (gauge("etcd_debugging_mvcc_keys_total", "Keys, deleted ones too until they are compacted."), |mvcc| {
+                mvcc.key_count() as i64
+            }),
+            (gauge("etcd_debugging_mvcc_current_revision", "Current revision."), |mvcc| mvcc.revision()),
+            (gauge("etcd_debugging_mvcc_compact_revision", "Revision of the last compaction."), |mvcc| {
+                mvcc.compacted_revision()
+            }),
+        ];
+        Self { replica, readings, index_readings }
     }
 }
 
 impl Collector for Gauges {
     fn desc(&self) -> Vec<&Desc> {
-        self.readings.iter().flat_map(|(gauge, _)| gauge.desc()).collect()
+        let of_index = self.index_readings.iter().flat_map(|(gauge, _)| gauge.desc());
+        self.readings.iter().flat_map(|(gauge, _)| gauge.desc()).chain(of_index).collect()
     }
 
     fn collect(&self) -> Vec<proto::MetricFamily> {
         let Some(replica) = self.replica.upgrade() else { return Vec::new() };
-        let read = |(gauge, value): &Reading| {
-            gauge.set(value(&replica));
-            gauge.collect()
-        };
-        self.readings.iter().flat_map(read).collect()
+        let mut families = read(&self.readings, &*replica);
+        if let Some(mvcc) = replica.state().try_mvcc(INDEX_TIMEOUT) {
+            families.extend(read(&self.index_readings, &*mvcc));
+        }
+        families
     }
+}
+
+fn read<Source>(readings: &[Reading<Source>], source: &Source) -> Vec<proto::MetricFamily> {
+    let read_one = |(gauge, value): &Reading<Source>| {
+        gauge.set(value(source));
+        gauge.collect()
+    };
+    readings.iter().flat_map(read_one).collect()
 }
 
 pub(super) fn gauge(name: &str, help: &str) -> IntGauge {

@@ -127,3 +127,21 @@ fn a_suspension_ends_only_with_another_database() {
 
     assert!(!open(folder.path()).is_suspended());
 }
+
+#[tokio::test]
+async fn metrics_are_served_while_a_write_holds_the_index() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+    let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+    let member = crate::start(config, &supervisor).await.unwrap();
+    let store = member.local_store();
+    let (metrics, (sender, receiver)) = (store.metrics().clone(), std::sync::mpsc::sync_channel(1));
+    let rendered = {
+        let _applying = store.replica().state().mvcc.write();
+        std::thread::spawn(move || drop(sender.send(metrics.render())));
+        receiver.recv_timeout(std::time::Duration::from_secs(20)).expect("the metrics wait for the index")
+    };
+    let text = String::from_utf8(rendered).unwrap();
+    assert!(text.contains("raftsman_store_disk_stalled"), "{text}");
+    assert!(!text.contains("etcd_debugging_mvcc_current_revision"), "{text}");
+    member.shut_down().await;
+}
