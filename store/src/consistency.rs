@@ -123,7 +123,7 @@ async fn repair(replica: &Arc<Replica>, member: u64) {
             return;
         }
         // The next leader sends a snapshot.
-        replica.suspend().await;
+        replica.suspend();
         return replica.transfer_leadership().await;
     }
     tracing::error!(member = format!("{member:x}"), "the database of a member is damaged; sending a snapshot");

@@ -249,8 +249,8 @@ impl Member {
 
     /// Takes this member out of service, as after a comparison that has found its database damaged.
     #[cfg(simulation)]
-    pub async fn suspend(&self) {
-        self.replica.suspend().await;
+    pub fn suspend(&self) {
+        self.replica.suspend();
     }
 
     #[cfg(test)]

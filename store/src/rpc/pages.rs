@@ -165,7 +165,7 @@ mod tests {
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
         let member = crate::start(config, &supervisor).await.unwrap();
         let store = member.local_store();
-        store.replica().suspend().await;
+        store.replica().suspend();
         assert_eq!(run(&store, LIVEZ, "").await.status(), StatusCode::OK);
         assert_eq!(run(&store, READYZ, "").await.status(), StatusCode::SERVICE_UNAVAILABLE);
         member.shut_down().await;

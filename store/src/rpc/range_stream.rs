@@ -105,7 +105,7 @@ mod tests {
         let member = crate::start(config, &supervisor).await.unwrap();
         let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
         let mut opened = Box::pin(chunks(member.local_store(), request).await.unwrap());
-        member.local_store().replica().suspend().await;
+        member.local_store().replica().suspend();
         assert_eq!(opened.next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
         for serializable in [true, false] {
             let request = pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };

@@ -39,7 +39,7 @@ async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let read = call(&running, running.store.range(pb::RangeRequest { key: "key".into(), ..Default::default() }));
     let found = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        running.member.suspend().await;
+        running.member.suspend();
         cluster.network.heal();
     };
     let (response, ()) = tokio::join!(read, found);
@@ -54,7 +54,7 @@ async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_end
         assert!(get(&cluster, member).await.is_some());
     }
     for member in followers {
-        cluster.running(member).unwrap().member.suspend().await;
+        cluster.running(member).unwrap().member.suspend();
     }
     // A suspended leader would soon hand over, so only the terms show an election.
     let terms = || followers.map(|member| cluster.running(member).unwrap().member.status().term);
@@ -73,7 +73,7 @@ async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let save = backups.save(Vec::new(), |_| Ok(std::io::sink()));
     let found = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        running.member.suspend().await;
+        running.member.suspend();
         cluster.network.heal();
     };
     let (saved, ()) = tokio::join!(save, found);
@@ -88,10 +88,12 @@ async fn a_suspension_survives_restarts_until_the_database_is_replaced() {
     wait_for_version(&cluster, version::NEWEST).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     for member in followers {
-        cluster.running(member).unwrap().member.suspend().await;
+        cluster.running(member).unwrap().member.suspend();
     }
     let terms = || followers.map(|member| cluster.running(member).unwrap().member.status().term);
     let before = terms();
+    // Long enough to write the marks, and too short for a repair.
+    tokio::time::sleep(Duration::from_millis(100)).await;
     for member in 0..3 {
         cluster.crash(member);
     }
@@ -127,7 +129,7 @@ async fn a_repair_does_not_cancel_the_snapshot_of_a_member_behind_the_purged_log
     // No snapshot arrives until the next comparison, after which the leader tries to repair the member all the time.
     cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3600));
     cluster.start(behind).await.unwrap();
-    cluster.running(behind).unwrap().member.suspend().await;
+    cluster.running(behind).unwrap().member.suspend();
     tokio::time::sleep(Duration::from_secs(70)).await;
 
     cluster.network.heal();

@@ -63,7 +63,7 @@ impl Replica {
         let question: Question = codec::decode(request).map_err(|error| error.to_string())?;
         let finding = match question {
             Question::Suspend => {
-                self.suspend().await;
+                self.suspend();
                 Finding::Damaged
             }
             Question::Hash { .. } if self.state.is_suspended() => Finding::Damaged,
@@ -84,14 +84,17 @@ impl Replica {
     }
 
     /// Takes this member out of service until its database is replaced, also after a restart.
-    pub(crate) async fn suspend(&self) {
+    pub(crate) fn suspend(&self) {
         let Some(damaged) = self.state.suspend() else { return };
         tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
         // It must not lead: the leader's state determines what clients get.
         self.raft.runtime_config().elect(false);
-        if let Err(error) = snapshot::blocking(move || damaged.mark_damaged()).await {
-            tracing::error!(%error, "failed to mark the database as damaged: a restart ends the suspension");
-        }
+        // Not awaited: the disk may hang, and a leader must transfer its leadership now.
+        drop(crate::blocking::run(move || {
+            if let Err(error) = damaged.mark_damaged() {
+                tracing::error!(%error, "failed to mark the database as damaged: a restart ends the suspension");
+            }
+        }));
     }
 
     /// Takes a member out of service and replaces its database by that of this one.
