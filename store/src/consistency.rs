@@ -86,7 +86,12 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
         Ok(None) => return false,
         Err(error) => {
             tracing::error!(%error, "failed to read the database");
-            repair(replica, replica.identity().member_id).await;
+            // The cause may be temporary and hit each leader in turn, such as too many open files. Marks would then keep all
+            // members out of service for good. A start reads all rows, so it finds lasting damage without a mark.
+            if can_be_repaired(replica) {
+                replica.suspend_until_restart();
+                replica.transfer_leadership().await;
+            }
             return true;
         }
     };
@@ -116,15 +121,22 @@ fn repairable(damaged: Vec<u64>, own: u64) -> Vec<u64> {
     if damaged.contains(&own) { vec![own] } else { damaged }
 }
 
+/// True if another member can become the leader, which then sends this one a snapshot. Logs an error otherwise.
+fn can_be_repaired(replica: &Replica) -> bool {
+    let has_successor = replica.members().len() > 1;
+    if !has_successor {
+        tracing::error!("the database is damaged, and there is no other member: restore a backup");
+    }
+    has_successor
+}
+
 async fn repair(replica: &Arc<Replica>, member: u64) {
     if member == replica.identity().member_id {
-        if replica.members().len() == 1 {
-            tracing::error!("the database is damaged, and there is no other member: restore a backup");
-            return;
+        if can_be_repaired(replica) {
+            replica.suspend();
+            replica.transfer_leadership().await;
         }
-        // The next leader sends a snapshot.
-        replica.suspend();
-        return replica.transfer_leadership().await;
+        return;
     }
     tracing::error!(member = format!("{member:x}"), "the database of a member is damaged; sending a snapshot");
     match replica.repair(member).await {

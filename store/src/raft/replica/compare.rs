@@ -11,6 +11,7 @@ use std::time::Duration;
 use store_mvcc::Revision;
 
 use super::Replica;
+use crate::backend::Generation;
 use crate::peer::{Method, Target};
 use crate::raft::codec;
 use crate::raft::snapshot::{self, SendError};
@@ -85,16 +86,22 @@ impl Replica {
 
     /// Takes this member out of service until its database is replaced, also after a restart.
     pub(crate) fn suspend(&self) {
-        let Some(damaged) = self.state.suspend() else { return };
-        tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
-        // It must not lead: the leader's state determines what clients get.
-        self.raft.runtime_config().elect(false);
+        let Some(damaged) = self.suspend_until_restart() else { return };
         // Not awaited: the disk may hang, and a leader must transfer its leadership now.
         drop(crate::blocking::run(move || {
             if let Err(error) = damaged.mark_damaged() {
                 tracing::error!(%error, "failed to mark the database as damaged: a restart ends the suspension");
             }
         }));
+    }
+
+    /// Like [`Self::suspend`], but writes no mark. Returns the database, unless the member was suspended already.
+    pub(crate) fn suspend_until_restart(&self) -> Option<Arc<Generation>> {
+        let damaged = self.state.suspend()?;
+        tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
+        // It must not lead: the leader's state determines what clients get.
+        self.raft.runtime_config().elect(false);
+        Some(damaged)
     }
 
     /// Takes a member out of service and replaces its database by that of this one.
@@ -115,5 +122,32 @@ impl Replica {
             &self.state.snapshot_meta(),
         )
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    async fn start(folder: &Path) -> crate::Member {
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder) };
+        crate::start(config, &daemon::Supervisor::new()).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_a_suspension_with_a_mark_survives_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        assert!(member.local_store().replica().suspend_until_restart().is_some());
+        member.shut_down().await;
+
+        let member = start(folder.path()).await;
+        assert!(member.local_store().check_intact().is_ok());
+        member.local_store().replica().suspend();
+        member.shut_down().await;
+
+        let member = start(folder.path()).await;
+        assert!(member.local_store().check_intact().is_err());
+        member.shut_down().await;
     }
 }
