@@ -14,7 +14,7 @@ use store_types::etcdserverpb::alarm_request::AlarmAction;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::{Finding, Replica};
+use crate::raft::{Finding, Node, Replica};
 
 /// Pause between two parts. With 10 million keys, all are compared within 17 minutes, for less than 1 % of a core.
 const PIECE_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -123,11 +123,15 @@ fn repairable(damaged: Vec<u64>, own: u64) -> Vec<u64> {
 
 /// True if another member can become the leader, which then sends this one a snapshot. Logs an error otherwise.
 fn can_be_repaired(replica: &Replica) -> bool {
-    let has_successor = replica.members().len() > 1;
+    let has_successor = has_other_voter(&replica.members(), replica.identity().member_id);
     if !has_successor {
-        tracing::error!("the database is damaged, and there is no other member: restore a backup");
+        tracing::error!("the database is damaged, and there is no other voter: restore a backup");
     }
     has_successor
+}
+
+fn has_other_voter(members: &[(u64, Node, bool)], own: u64) -> bool {
+    members.iter().any(|(id, _, is_learner)| *id != own && !is_learner)
 }
 
 async fn repair(replica: &Arc<Replica>, member: u64) {
@@ -232,6 +236,13 @@ mod tests {
     fn a_damaged_leader_repairs_no_other_member() {
         assert_eq!(repairable(vec![1, 2], 0), [1, 2]);
         assert_eq!(repairable(vec![1, 0], 0), [0]);
+    }
+
+    #[test]
+    fn a_learner_is_no_successor_of_a_damaged_leader() {
+        let members = |is_learner| [(1, Node::default(), false), (2, Node::default(), is_learner)];
+        assert!(has_other_voter(&members(false), 1));
+        assert!(!has_other_voter(&members(true), 1));
     }
 
     #[test]
