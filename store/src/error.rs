@@ -43,6 +43,13 @@ pub enum StartError {
         .0.display()
     )]
     StateLost(PathBuf),
+    /// A backup or a reset would copy a database that was found damaged. Contains the path of the mark.
+    #[error(
+        "the database of this member was found damaged and is not repaired yet; use another member or an earlier backup, or \
+         delete {} to use the database as it is",
+        .0.display()
+    )]
+    Damaged(PathBuf),
     /// The random ids that belong to the log are lost.
     #[error(
         "{} was lost, and with it the ids of this member; put back a copy of it, replace this member if there are others, or run \

@@ -49,6 +49,10 @@ pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything:
     if log.purged().map(|id| id.index) > state.applied().map(|id| id.index) {
         return Err(StartError::StateLost(config.data_dir.join("state")));
     }
+    // Backups and resets copy only rows, so the damage would no longer be known.
+    if let Some(mark) = state.generation().damage_mark().map_err(|error| StartError::State(error.to_string()))? {
+        return Err(StartError::Damaged(mark));
+    }
     if everything {
         // The member's own state must have only committed entries: it may still return to its cluster.
         state.backend().continue_with_copy().map_err(|error| StartError::State(error.to_string()))?;
@@ -99,5 +103,28 @@ impl Stopped {
     pub(crate) fn close(self) {
         self.state.backend().close();
         self.log.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::{keep_one_member, save_stopped};
+
+    #[tokio::test]
+    async fn a_damaged_database_is_saved_or_reset_only_after_its_mark_is_deleted() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let config = Config { segment_bytes: 1 << 20, ..Config::single(folder.path()) };
+        let member = crate::start(config, &supervisor).await.unwrap();
+        member.local_store().replica().state().generation().mark_damaged().unwrap();
+        member.shut_down().await;
+
+        let saved = save_stopped(folder.path(), Vec::new(), |_| Ok(io::sink())).await;
+        assert!(matches!(saved, Err(StartError::Damaged(_))));
+        let Err(StartError::Damaged(mark)) = keep_one_member(folder.path()).await else {
+            panic!("the reset did not report the damage");
+        };
+        std::fs::remove_file(mark).unwrap();
+        keep_one_member(folder.path()).await.unwrap();
     }
 }
