@@ -114,7 +114,11 @@ impl State {
         let backend = Backend::open(root)?;
         let damage_mark = backend.generation().damage_mark()?;
         if let Some(path) = &damage_mark {
-            tracing::error!(mark = %path.display(), "the database was found damaged earlier, and is not repaired yet");
+            tracing::error!(
+                mark = %path.display(),
+                "the database was found damaged earlier: this member rejects clients until a leader repairs it; if none can, \
+                 restore a backup, or delete the mark and restart to use the database as it is"
+            );
         }
         let suspended = damage_mark.map(|_| backend.generation().number());
         let recovered = backend.generation().recover()?;
