@@ -35,6 +35,7 @@ pub struct Policy {
     pub pod_ids: BTreeMap<String, Vec<u32>>,
     /// The pod selector, by which nodes find the new pods that must wait for this policy; see [`Enforcement`].
     /// `None` if it is too long, or if the controller is older. No pod waits then.
+    /// An empty selector can also stand for one that does not fit. The pods that are not in `pods` then keep waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
     /// The allowed connections; `None` if the policy does not isolate the pods in this direction.

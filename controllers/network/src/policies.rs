@@ -13,6 +13,7 @@ use api_client::worker::{self, Next};
 use api_client::{Budget, Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::{DeleteParams, Patch, PatchParams, WatchParams};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
@@ -29,10 +30,19 @@ const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Limit for the resolved policies of one namespace. Every node keeps them in memory, and `--max-stored-bytes` does not stop this
 /// controller. A policy that does not fit isolates its pods and allows no connections.
 const NAMESPACE_BYTES_MAX: usize = 32_000_000;
-/// Maximum size of the pod selector of a policy that does not fit into [`NAMESPACE_BYTES_MAX`]. A larger one is left out.
+/// Maximum size of the pod selector of a policy that does not fit into [`NAMESPACE_BYTES_MAX`]. A larger one becomes the empty selector.
+/// Nodes then start only the new pods that the policy lists, because they cannot know which of the others it will select.
 const EXCESS_SELECTOR_BYTES_MAX: usize = 1000;
 /// Added to these sizes for each label, expression and value of a pod selector, because every node keeps it in decoded form.
 const SELECTOR_PART_BYTES: usize = 100;
+
+// The messages of the event `PolicyTooLarge`.
+const TOO_MANY_RULES: &str = "The policy has too many rules, peers or named ports; the last ones allow no connections";
+const LONG_SELECTOR: &str = "The pod selector is too long; new pods can start before they are isolated";
+const NAMESPACE_FULL: &str =
+    "The policies of the namespace have too many rules and peers; this one allows no connections";
+const NAMESPACE_BLOCKED: &str = "The policies of the namespace have too many rules and peers; this one allows no connections. \
+    Its pod selector does not fit either, so new pods that it does not select cannot start";
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -129,21 +139,20 @@ impl Controller {
         let resolved = tokio::task::spawn_blocking(resolve).await;
         let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
         let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
-        let mut warning =
-            is_cut.then_some("The policy has too many rules, peers or named ports; the last ones allow no connections");
+        let mut warning = is_cut.then_some(TOO_MANY_RULES);
         if wanted.selector.is_none() {
-            warning = warning.or(Some("The pod selector is too long; new pods can start before they are isolated"));
+            warning = warning.or(Some(LONG_SELECTOR));
         }
         let decoded_bytes = selector_size(wanted.selector.as_ref()) * SELECTOR_PART_BYTES;
         if !self.reserve(&key, text.len() + decoded_bytes) {
             wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
+            warning = Some(NAMESPACE_FULL);
             let selector = serde_json::to_vec(&wanted.selector).map_err(kube::Error::SerdeError)?;
-            if selector.len() + decoded_bytes > EXCESS_SELECTOR_BYTES_MAX {
-                wanted.selector = None;
+            if wanted.selector.is_none() || selector.len() + decoded_bytes > EXCESS_SELECTOR_BYTES_MAX {
+                wanted.selector = Some(LabelSelector::default());
+                warning = Some(NAMESPACE_BLOCKED);
             }
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
-            warning =
-                Some("The policies of the namespace have too many rules and peers; this one allows no connections");
         }
         if existing.is_some_and(|existing| Policy::read(&existing).is_ok_and(|existing| existing == wanted)) {
             return Ok(Next::Wait);

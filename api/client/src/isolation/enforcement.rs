@@ -25,7 +25,10 @@ pub struct Enforcement {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotEnforced {
-    #[error("the rules of NetworkPolicies are not updated for this pod yet; the network controller may be unavailable")]
+    #[error(
+        "the rules of NetworkPolicies are not updated for this pod yet; the network controller may be unavailable, \
+         or a policy may be too large"
+    )]
     Outdated,
     #[error("the NetworkPolicies of the namespace have too many or too long pod selectors")]
     TooLarge,

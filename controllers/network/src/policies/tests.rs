@@ -3,7 +3,7 @@ use super::{Controller, NAMESPACE_BYTES_MAX, config_map_name};
 use api_client::isolation::{Policy, pod_id};
 use api_client::testing::Server;
 use api_client::{Informer, Key, Queue, Recorder};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
 use parking_lot::Mutex;
 use serde_json::{Value, from_value, json};
@@ -212,14 +212,8 @@ async fn the_resolved_policies_of_a_namespace_are_limited() {
     // About 970 KB when resolved.
     let rules = vec![json!({"from": [{"namespaceSelector": {}}]}); 445];
     let write = async |key: Key| {
-        let policy = json!({"metadata": {"namespace": key.namespace, "name": key.name},
-            "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules}});
-        controller.policies.apply(from_value(policy).unwrap());
-        // This server does not create objects by a patch.
-        let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
-        server.put(&path, json!({"metadata": {}}));
-        Arc::clone(&controller).reconcile(key).await.unwrap();
-        let policy = Policy::read(&from_value(server.get(&path).unwrap()).unwrap()).unwrap();
+        let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules});
+        let policy = Policy::read(&write_config_map(&controller, &server, key, spec).await).unwrap();
         (policy.pods.len(), policy.ingress.unwrap().len())
     };
     for number in 0..32 {
@@ -318,25 +312,32 @@ fn nodes_get_the_selector_of_a_policy_without_pods_unless_it_is_too_long() {
     }
 }
 
+/// Reconciles a policy. Returns its ConfigMap.
+async fn write_config_map(controller: &Arc<Controller>, server: &Server, key: Key, spec: Value) -> ConfigMap {
+    let policy = json!({"metadata": {"namespace": key.namespace, "name": key.name}, "spec": spec});
+    controller.policies.apply(from_value(policy).unwrap());
+    // This server does not create objects by a patch.
+    let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
+    server.put(&path, json!({"metadata": {}}));
+    Arc::clone(controller).reconcile(key).await.unwrap();
+    from_value(server.get(&path).unwrap()).unwrap()
+}
+
 #[tokio::test]
-async fn a_policy_beyond_the_limit_of_its_namespace_keeps_only_a_short_selector() {
+async fn new_pods_wait_for_a_policy_whose_selector_does_not_fit_into_its_namespace() {
     let server = Server::default();
     let controller = controller(&server);
     assert!(controller.reserve(&Key::new("a", "large"), NAMESPACE_BYTES_MAX));
     // Enough for the text of a long selector, but not for its decoded form.
     assert!(controller.reserve(&Key::new("c", "large"), NAMESPACE_BYTES_MAX - 10_000));
-    for (namespace, name, count, is_kept) in
-        [("a", "short", 1, true), ("a", "long", 500, false), ("b", "long", 500, true), ("c", "long", 500, false)]
+    for (namespace, count, is_kept) in
+        [("a", 1, true), ("a", 500, false), ("a", 1000, false), ("b", 500, true), ("c", 500, false)]
     {
         let selector = json!({"matchExpressions": [{"key": "a", "operator": "In", "values": vec!["value"; count]}]});
-        let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"podSelector": selector}});
-        controller.policies.apply(from_value(policy).unwrap());
-        let key = Key::new(namespace, name);
-        // This server does not create objects by a patch.
-        let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
-        server.put(&path, json!({"metadata": {}}));
-        Arc::clone(&controller).reconcile(key).await.unwrap();
-        let policy = Policy::read(&from_value(server.get(&path).unwrap()).unwrap()).unwrap();
-        assert_eq!(policy.selector.is_some(), is_kept, "{namespace}/{name}");
+        let key = Key::new(namespace, count.to_string());
+        let written = write_config_map(&controller, &server, key, json!({"podSelector": selector})).await;
+        // The empty selector matches every new pod.
+        let wanted = if is_kept { selector } else { json!({}) };
+        assert_eq!(json!(Policy::read(&written).unwrap().selector), wanted, "{namespace} {count}");
     }
 }
