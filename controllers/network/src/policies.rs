@@ -1,6 +1,7 @@
 //! Keeps a ConfigMap with the resolved addresses of each NetworkPolicy, for the nodes. See [`api_client::isolation`].
 
 mod named;
+mod overflow;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,8 @@ const NAMESPACE_FULL: &str =
     "The policies of the namespace have too many rules and peers; this one allows no connections";
 const NAMESPACE_BLOCKED: &str = "The policies of the namespace have too many rules and peers; this one allows no connections. \
     Its pod selector does not fit either, so new pods that it does not select cannot start";
+const TOO_MANY_PODS: &str = "The policy selects too many pods; it allows no connections, further new pods cannot start, \
+    and further running pods are not isolated";
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -139,6 +142,13 @@ impl Controller {
         let resolved = tokio::task::spawn_blocking(resolve).await;
         let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
         let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
+        let old = existing.and_then(|existing| Policy::read(&existing).ok());
+        if text.len() > overflow::TEXT_BYTES_MAX {
+            overflow::cut_addresses(&mut wanted, old.as_ref()).map_err(kube::Error::SerdeError)?;
+            text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
+            // Also without a write, because a pod that is left out does not change the ConfigMap.
+            self.warn(&policy, TOO_MANY_PODS);
+        }
         let mut warning = is_cut.then_some(TOO_MANY_RULES);
         if wanted.selector.is_none() {
             warning = warning.or(Some(LONG_SELECTOR));
@@ -154,17 +164,21 @@ impl Controller {
             }
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
         }
-        if existing.is_some_and(|existing| Policy::read(&existing).is_ok_and(|existing| existing == wanted)) {
+        if old.as_ref() == Some(&wanted) {
             return Ok(Next::Wait);
         }
         if let Some(message) = warning {
-            self.recorder.event(&*policy, Level::Warning, "PolicyTooLarge", message);
+            self.warn(&policy, message);
         }
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "labels": {LABEL: ""}, "annotations": {LABEL: key.to_string()}},
             "data": {DATA_KEY: text}});
         self.api.patch(&name, &PatchParams::apply(NAME).force(), &Patch::Apply(object)).await?;
         Ok(Next::Wait)
+    }
+
+    fn warn(&self, policy: &NetworkPolicy, message: &str) {
+        self.recorder.event(policy, Level::Warning, "PolicyTooLarge", message);
     }
 
     /// Sets the size of a policy, and returns true if it fits into its namespace. Queues the waiting policies that now fit.

@@ -1,6 +1,6 @@
 use super::plan::{Cluster, may_depend_on};
 use super::{Controller, NAMESPACE_BYTES_MAX, config_map_name};
-use api_client::isolation::{Policy, pod_id};
+use api_client::isolation::{DATA_KEY, NAMESPACE, Policy, pod_id};
 use api_client::testing::Server;
 use api_client::{Informer, Key, Queue, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
@@ -340,4 +340,33 @@ async fn new_pods_wait_for_a_policy_whose_selector_does_not_fit_into_its_namespa
         let wanted = if is_kept { selector } else { json!({}) };
         assert_eq!(json!(Policy::read(&written).unwrap().selector), wanted, "{namespace} {count}");
     }
+}
+
+#[tokio::test]
+async fn a_policy_with_too_many_addresses_fits_and_keeps_those_that_it_isolates() {
+    let server = Server::default();
+    let controller = controller(&server);
+    // The addresses of a node are in one pod to keep the test fast. They take 210 KB.
+    let add_node = |node: u8| {
+        let address = |host: u16| json!({"ip": format!("fd00:1111:2222:3333:4444:5555:666{node}:{host:x}")});
+        let addresses: Value = (10_000..15_000).map(address).collect();
+        let pod = json!({"metadata": {"namespace": "a", "name": format!("p{node}")},
+            "spec": {"nodeName": format!("n{node}"), "containers": []}, "status": {"podIPs": addresses}});
+        controller.pods.apply(from_value(pod).unwrap());
+    };
+    let (key, spec) = (Key::new("a", "p"), json!({"podSelector": {}, "policyTypes": ["Ingress"]}));
+    for node in 2..=5 {
+        add_node(node);
+    }
+    let mut old = write_config_map(&controller, &server, key.clone(), spec.clone()).await;
+    old.metadata.namespace = Some(NAMESPACE.to_owned());
+    controller.resolved.apply(old);
+
+    add_node(1);
+    let written = write_config_map(&controller, &server, key, spec).await;
+    assert!(written.data.as_ref().unwrap()[DATA_KEY].len() <= 1 << 20);
+    let policy = Policy::read(&written).unwrap();
+    let is_complete: Vec<bool> = policy.pods.values().map(|addresses| addresses.len() == 5000).collect();
+    assert_eq!(is_complete, [false, true, true, true, true]);
+    assert!(policy.selector.is_some());
 }
