@@ -21,7 +21,7 @@ use crate::hardware::Hardware;
 use crate::logs::{LogFile, folders};
 use crate::options::{Options, Real};
 use crate::pods::admission::sysctls::with_dots;
-use crate::pods::observed::uid;
+use crate::pods::observed::{has_host_network, uid};
 use crate::pods::{config, ephemeral};
 use crate::slots::Slots;
 use crate::static_pods::is_static;
@@ -278,8 +278,7 @@ impl ContainerSetup {
     /// The addresses for fields such as `status.podIP`.
     pub(crate) fn addresses(&self, pod: &Pod, pod_ips: &[String]) -> Addresses {
         let host = self.options.node_ips();
-        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-        Addresses { pod_ips: if on_host { host.clone() } else { pod_ips.to_vec() }, host_ips: host }
+        Addresses { pod_ips: if has_host_network(pod) { host.clone() } else { pod_ips.to_vec() }, host_ips: host }
     }
 
     /// Creates the hosts file and an empty termination message, and adds their mounts.

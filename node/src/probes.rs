@@ -6,7 +6,7 @@
 pub mod handler;
 
 use crate::events::Recorder;
-use crate::pods::observed::{Observed, reported};
+use crate::pods::observed::{Observed, has_host_network, reported};
 use crate::pods::plan::{Failed, Health};
 use handler::{Outcome, Target};
 use jiff::Timestamp;
@@ -261,8 +261,7 @@ impl ProbeTask {
 /// The pod's IP address; in the host's network, this is the node's. Empty if its sandbox has ended or has lost its address: the
 /// probes and hooks of a pod must not reach the ports of the node then.
 pub(crate) fn address(pod: &Pod, observed: &Observed, host_ip: &str) -> String {
-    let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-    let fallback = if on_host { host_ip } else { "" };
+    let fallback = if has_host_network(pod) { host_ip } else { "" };
     observed.sandbox().map_or("", |sandbox| sandbox.ips.first().map_or(fallback, String::as_str)).to_owned()
 }
 

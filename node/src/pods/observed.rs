@@ -132,6 +132,10 @@ pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)>
     lists.flatten().flatten().filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
 }
 
+pub fn has_host_network(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true))
+}
+
 /// The pod's UID; empty for an object that does not come from an API server.
 pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()

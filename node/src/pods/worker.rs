@@ -18,7 +18,7 @@ mod volumes;
 mod written;
 
 use super::backoff::Backoff;
-use super::observed::{Observed, uid};
+use super::observed::{Observed, has_host_network, uid};
 use super::plan::{self, Action, Health, Plan};
 use super::resources::Size;
 use super::roster::Roster;
@@ -455,8 +455,7 @@ impl Worker {
 
     /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.
     fn require_firewall(&self, pod: &Pod) -> Result<(), Failure> {
-        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-        if on_host || !self.shared.options.is_firewall_failing() {
+        if has_host_network(pod) || !self.shared.options.is_firewall_failing() {
             return Ok(());
         }
         let message = format!("network is not ready: {}", firewall::MESSAGE);
@@ -468,8 +467,7 @@ impl Worker {
     /// sandbox. The owner of a pod can make every write of the status fail, for example with a pod near the size limit.
     fn check_stored_addresses(&mut self, pod: &Arc<Pod>, observed: &Observed, report_error: Option<&str>) -> bool {
         let has_firewall = self.shared.options.real.as_ref().is_some_and(|real| real.firewall.is_some());
-        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-        if !has_firewall || on_host || is_static(pod) {
+        if !has_firewall || has_host_network(pod) || is_static(pod) {
             return true;
         }
         let newest = self.written.apply(Arc::clone(pod));

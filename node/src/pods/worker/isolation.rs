@@ -2,7 +2,7 @@
 
 use super::{Failure, Worker};
 use crate::node::firewall;
-use crate::pods::observed::Observed;
+use crate::pods::observed::{Observed, has_host_network};
 use crate::static_pods::is_static;
 use api_client::isolation::Enforcement;
 use k8s_openapi::api::core::v1::Pod;
@@ -23,8 +23,8 @@ impl Worker {
         let options = &self.shared.options;
         let Some(real) = options.real.as_ref().filter(|real| real.firewall.is_some()) else { return Ok(()) };
         let Some(sandbox) = observed.sandbox() else { return Ok(()) };
-        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
-        if on_host || is_static(pod) || observed.containers.iter().any(|one| one.sandbox_id == sandbox.id) {
+        if has_host_network(pod) || is_static(pod) || observed.containers.iter().any(|one| one.sandbox_id == sandbox.id)
+        {
             return Ok(());
         }
         let addresses: Vec<IpAddr> = sandbox.ips.iter().filter_map(|text| text.parse().ok()).collect();

@@ -2,7 +2,7 @@
 
 use super::{Failure, Worker};
 use crate::container_setup::API_MAX;
-use crate::pods::observed::{Observed, uid};
+use crate::pods::observed::{Observed, has_host_network, uid};
 use crate::pods::plan::{self, Plan};
 use crate::pods::status;
 use crate::static_pods::is_static;
@@ -38,14 +38,13 @@ impl Worker {
     /// Removes the addresses from the status if the pod no longer has them. Proxies and Services would otherwise reach their next
     /// holder. Unlike the whole status, this patch always fits into the store.
     async fn remove_released_addresses(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        let on_host = pod.spec.as_ref().and_then(|spec| spec.host_network) == Some(true);
         let stored = pod.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
         // Containers that outlive their sandbox keep its network, and NetworkPolicies must still select them.
         let is_released = match observed.sandbox() {
             Some(sandbox) => stored.iter().any(|one| !sandbox.ips.contains(&one.ip)),
             None => observed.is_stopped() && !stored.is_empty(),
         };
-        if on_host || is_static(pod) || plan::is_terminal(pod) || !is_released {
+        if has_host_network(pod) || is_static(pod) || plan::is_terminal(pod) || !is_released {
             return Ok(());
         }
         let patch = json!({"metadata": {"uid": uid(pod)}, "status": {"podIP": null, "podIPs": null}});
