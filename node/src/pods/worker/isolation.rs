@@ -15,6 +15,8 @@ use tokio::time::{sleep, timeout};
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Minimum time between the first two checks. It doubles, because any tenant can cause frequent changes of policies.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// Longest pause between two checks, and so the longest delay of a pod whose rules are ready.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Worker {
     /// Fails with an event if the rules are not ready in time. Restarts in an existing sandbox do not wait. Nor do static pods,
@@ -58,8 +60,32 @@ async fn until_enforced(mut enforcement: watch::Receiver<Enforcement>, pod: &Pod
     let mut pause = FIRST_PAUSE;
     while enforcement.borrow_and_update().check(pod, addresses).is_err() {
         sleep(pause).await;
-        pause *= 2;
+        pause = (pause * 2).min(PAUSE_MAX);
         // The options of the agent keep a sender, so waiting cannot fail.
         let _ = enforcement.changed().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_client::Key;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_ends_soon_after_the_rules_are_ready_despite_frequent_changes() {
+        let ((sender, receiver), key) = (watch::channel(Enforcement::default()), Key::new("", "deny"));
+        sender.send_if_modified(|state| state.set_selector(key.clone(), Some(Default::default())));
+        let changing = async {
+            for _ in 0..30 {
+                sleep(Duration::from_millis(100)).await;
+                sender.send_modify(|_| {});
+            }
+            sender.send_if_modified(|state| state.set_selector(key.clone(), None));
+            Instant::now()
+        };
+        let (pod, addresses) = (Pod::default(), [IpAddr::from([10_u8, 0, 0, 1])]);
+        let (ready_at, ()) = tokio::join!(changing, until_enforced(receiver, &pod, &addresses));
+        assert!(ready_at.elapsed() < Duration::from_millis(500));
     }
 }
