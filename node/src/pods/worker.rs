@@ -309,8 +309,9 @@ impl Worker {
         }
         // `report` above has normally stored the addresses already, so this check rarely delays a start.
         let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed, report_error.as_deref());
-        if may_start && !started.is_empty() {
-            self.wait_for_isolation(pod, &observed).await?;
+        if may_start && !started.is_empty() && !self.wait_for_isolation(pod, &observed).await? {
+            // The relabelled pod starts the next sync at once. `Again` would spin if the channel of the pod is closed.
+            return Ok(Outcome::Wait(Some(RETRY)));
         }
         for action in &plan.actions {
             if !may_start && matches!(action, Action::Start { .. }) {

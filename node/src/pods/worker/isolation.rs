@@ -20,14 +20,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Worker {
     /// Fails with an event if the rules are not ready in time. Restarts in an existing sandbox do not wait. Nor do static pods,
-    /// which must start without the API server.
-    pub(super) async fn wait_for_isolation(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+    /// which must start without the API server. Returns false if the labels of the pod change meanwhile.
+    pub(super) async fn wait_for_isolation(&self, pod: &Pod, observed: &Observed) -> Result<bool, Failure> {
         let options = &self.shared.options;
-        let Some(real) = options.real.as_ref().filter(|real| real.firewall.is_some()) else { return Ok(()) };
-        let Some(sandbox) = observed.sandbox() else { return Ok(()) };
+        let Some(real) = options.real.as_ref().filter(|real| real.firewall.is_some()) else { return Ok(true) };
+        let Some(sandbox) = observed.sandbox() else { return Ok(true) };
         if has_host_network(pod) || is_static(pod) || observed.containers.iter().any(|one| one.sandbox_id == sandbox.id)
         {
-            return Ok(());
+            return Ok(true);
         }
         let addresses: Vec<IpAddr> = sandbox.ips.iter().filter_map(|text| text.parse().ok()).collect();
         // A failing firewall may not have listed the policies yet.
@@ -40,14 +40,12 @@ impl Worker {
                 biased;
                 waited = self.unless_ending(timeout(WAIT_MAX, waiting)) => waited?.is_ok(),
                 // The controller resolves the new labels, so the rules may never agree with the old ones.
-                _ = changes.wait_for(|newest| newest.metadata.labels != pod.metadata.labels) => {
-                    return Err(Failure::Sandbox("the labels of the pod have changed".to_owned()));
-                }
+                _ = changes.wait_for(|newest| newest.metadata.labels != pod.metadata.labels) => return Ok(false),
             };
             if is_enforced {
-                return Ok(());
+                return Ok(true);
             }
-            let Err(error) = real.enforcement.borrow().check(pod, &addresses) else { return Ok(()) };
+            let Err(error) = real.enforcement.borrow().check(pod, &addresses) else { return Ok(true) };
             error.to_string()
         };
         let message = format!("network is not ready: {cause}");
