@@ -10,6 +10,8 @@ mod readiness;
 mod reporting;
 mod resizing;
 mod runtime_features;
+mod sandbox;
+mod shared;
 mod starting;
 mod stopping;
 mod storage_limits;
@@ -17,32 +19,21 @@ mod user_namespace;
 mod volumes;
 mod written;
 
+pub use shared::Shared;
+
 use super::backoff::Backoff;
-use super::observed::{Observed, has_host_network, uid};
+use super::observed::{Observed, uid};
 use super::plan::{self, Action, Health, Plan};
 use super::resources::Size;
-use super::roster::Roster;
+use super::status;
 use super::unsupported::Rejection;
-use super::{config, status};
-use crate::cgroups::Cgroups;
-use crate::container_setup::{API_MAX, ContainerSetup, network, storage};
-use crate::events::Recorder;
-use crate::node::firewall;
-use crate::node::state::State;
-use crate::options::Options;
-use crate::probes::handler::Target;
-use crate::probes::{self, Probes};
-use crate::static_pods::is_static;
-use crate::user_namespaces;
-use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
+use crate::container_setup::storage;
+use crate::probes::Probes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::node::v1::RuntimeClass;
-use kube::{Api, Client};
-use node_cri::{ContainerState, Error, Runtime, SandboxConfig};
+use kube::Api;
+use node_cri::{ContainerState, Error};
 use std::collections::{BTreeSet, HashMap};
-use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -58,57 +49,6 @@ const RETRY_WAITING: Duration = Duration::from_secs(10);
 const GRACE_SECONDS: i64 = 30;
 /// Longest grace period, about 30 years. The API allows periods whose end is beyond the range of the clock.
 const GRACE_MAX: Duration = Duration::from_secs(1_000_000_000);
-
-/// State that all workers of an agent share.
-pub struct Shared {
-    pub(crate) client: Client,
-    pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) recorder: Recorder,
-    pub(crate) options: Arc<Options>,
-    /// Prepares real containers; `None` for simulated nodes.
-    pub(crate) setup: Option<Arc<ContainerSetup>>,
-    /// The scheme of container IDs.
-    pub(crate) runtime_name: String,
-    pub(crate) roster: Roster,
-    /// `None` if pods get no cgroups of their own.
-    pub(crate) cgroups: Option<Cgroups>,
-    pub(crate) state: watch::Sender<State>,
-}
-
-impl Shared {
-    /// Releases the emptyDirs of a stopped pod, and its resources outside of its folder. The folder must stay until this has succeeded.
-    pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
-        let Some(real) = &self.options.real else { return Ok(()) };
-        real.sandboxes.send_if_modified(|all| all.remove(uid));
-        // First, since other pods may be waiting for its devices and ReadWriteOncePod volumes.
-        self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
-        exclusive::release(&real.root, uid).await?;
-        if let Some(cgroups) = &self.cgroups
-            && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
-        {
-            tracing::warn!(uid, %error, "failed to remove the cgroup of a pod");
-        }
-        user_namespaces::release(&real.root, uid)?;
-        // These mounts would keep the devices of the volumes busy.
-        let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
-        mounts::remove_async(parts).await?;
-        // Drivers and thousands of image volumes can take minutes. Further pods would be evicted for this space meanwhile.
-        let empty_dirs = storage::empty_dir_folder(&real.root, uid, "");
-        let freeing = mounts::remove_async(empty_dirs);
-        // The removal of the remaining folders tries again after a failure, and logs it.
-        let (_, released) = tokio::join!(freeing, self.release_drivers_and_images(&real.root, uid));
-        released
-    }
-
-    async fn release_drivers_and_images(&self, root: &Path, uid: &str) -> std::io::Result<()> {
-        if let Some(setup) = &self.setup {
-            // A driver that is missing does not keep the others from being called.
-            let released = setup.hardware.dra.unprepare(uid).await.and(setup.csi.tear_down(uid).await);
-            released.inspect_err(|error| tracing::warn!(uid, "{error}; retrying")).map_err(std::io::Error::other)?;
-        }
-        self.unmount_images(root, uid).await
-    }
-}
 
 /// One pod's worker.
 pub struct Worker {
@@ -391,27 +331,9 @@ impl Worker {
         action: &Action,
         grace_of_failure: Option<i64>,
     ) -> Result<bool, Failure> {
-        let runtime = Arc::clone(&self.shared.runtime);
         match action {
             Action::CreateSandbox(attempt) => {
-                self.prepare_claims(pod).await?;
-                self.require_firewall(pod)?;
-                for old in &observed.sandboxes {
-                    // A sandbox that ended by itself keeps its address until it is stopped.
-                    runtime.stop_pod_sandbox(&old.id).await?;
-                    if observed.containers.iter().all(|one| one.sandbox_id != old.id) {
-                        runtime.remove_pod_sandbox(&old.id).await?;
-                    }
-                }
-                if !observed.sandboxes.is_empty() {
-                    let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
-                    self.shared.recorder.pod(pod, None, false, "SandboxChanged", message);
-                }
-                if let Err(error) = self.create_sandbox(pod, *attempt).await {
-                    let message = format!("Failed to create pod sandbox: {}", error.message());
-                    self.shared.recorder.pod(pod, None, true, "FailedCreatePodSandBox", message);
-                    return Err(error);
-                }
+                self.replace_sandbox(pod, observed, *attempt).await?;
                 Ok(true)
             }
             Action::Start { name, attempt, after } => self.start(pod, observed, name, *attempt, *after).await,
@@ -425,7 +347,7 @@ impl Worker {
             }
             Action::StopPod => self.stop_pod(pod, observed, grace_of_failure).await,
             Action::Remove(id) => {
-                runtime.remove_container(id).await?;
+                self.shared.runtime.remove_container(id).await?;
                 self.stopping.remove(id);
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
                     self.remove_container_files(pod, one).await;
@@ -434,89 +356,6 @@ impl Worker {
             }
             Action::Finish => Ok(false),
         }
-    }
-
-    fn target(&self, pod: &Pod, observed: &Observed, id: &str) -> Target {
-        Target {
-            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
-            container_id: id.to_owned(),
-            pod_ip: probes::address(pod, observed, &self.shared.options.node_ip.to_string()),
-            runtime: Arc::clone(&self.shared.runtime),
-        }
-    }
-
-    /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them.
-    fn record_addresses(&self, pod: &Pod, observed: &Observed) {
-        let Some(real) = &self.shared.options.real else { return };
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
-        let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
-        real.sandboxes.send_if_modified(|all| all.set(uid(pod), namespace, addresses));
-    }
-
-    /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.
-    fn require_firewall(&self, pod: &Pod) -> Result<(), Failure> {
-        if has_host_network(pod) || !self.shared.options.is_firewall_failing() {
-            return Ok(());
-        }
-        let message = format!("network is not ready: {}", firewall::MESSAGE);
-        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message.clone());
-        Err(Failure::Sandbox(message))
-    }
-
-    /// Returns false and posts an event if NetworkPolicies cannot apply to the pod, because its stored status lacks an address of its
-    /// sandbox. The owner of a pod can make every write of the status fail, for example with a pod near the size limit.
-    fn check_stored_addresses(&mut self, pod: &Arc<Pod>, observed: &Observed, report_error: Option<&str>) -> bool {
-        let has_firewall = self.shared.options.real.as_ref().is_some_and(|real| real.firewall.is_some());
-        if !has_firewall || has_host_network(pod) || is_static(pod) {
-            return true;
-        }
-        let newest = self.written.apply(Arc::clone(pod));
-        let stored = newest.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
-        let is_stored = |ip: &String| stored.iter().any(|one| one.ip == *ip);
-        let Some(sandbox) = observed.sandbox().filter(|sandbox| !sandbox.ips.iter().all(is_stored)) else {
-            return true;
-        };
-        let reported = status::first_of_each_family(&sandbox.ips);
-        let cause = if let Some(extra) = sandbox.ips.iter().find(|&ip| !reported.contains(ip)) {
-            format!("NetworkPolicies protect one address per IP family, but the CNI plugin has also assigned {extra}")
-        } else {
-            let error = report_error.unwrap_or("a concurrent write or an admission webhook has changed the pod");
-            format!("failed to write the pod's address to its status: {error}")
-        };
-        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", format!("network is not ready: {cause}"));
-        false
-    }
-
-    async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
-        let mut sandbox = self.sandbox_config(pod, attempt).await?;
-        if let Some(name) =
-            pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).filter(|name| !name.is_empty())
-        {
-            let classes = Api::<RuntimeClass>::all(self.shared.client.clone());
-            let missing = || Failure::Sandbox(format!("runtimeclass.node.k8s.io {name:?} not found"));
-            sandbox.runtime_handler =
-                tokio::time::timeout(API_MAX, classes.get_opt(name)).await??.ok_or_else(missing)?.handler;
-        }
-        let ids = self.user_namespace(pod, Some(sandbox.runtime_handler.as_str())).await;
-        sandbox.host.own_users = ids.map_err(Failure::Sandbox)?;
-        self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
-        self.shared.runtime.run_pod_sandbox(&sandbox).await?;
-        Ok(())
-    }
-
-    async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {
-        let mut sandbox = config::sandbox(pod, attempt, String::new());
-        sandbox.cgroup_parent = self.shared.cgroups.as_ref().map(|cgroups| cgroups.path_of(pod)).unwrap_or_default();
-        sandbox.resources = Size::of_pod(pod).for_kernel();
-        let Some(setup) = &self.shared.setup else { return Ok(sandbox) };
-        let failed = |error| Failure::Sandbox(format!("failed to create the folder of the pod's logs: {error}"));
-        sandbox.log_directory = setup.create_log_folder(pod).await.map_err(failed)?;
-        let mut sandbox = setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox)?;
-        for message in network::apply_limits(&mut sandbox.dns) {
-            self.shared.recorder.pod(pod, None, true, "DNSConfigForming", message);
-        }
-        Ok(sandbox)
     }
 
     /// Records an event when the pod as a whole fails, but only once.
@@ -584,6 +423,7 @@ pub(crate) fn grace(pod: &Pod, special: Option<i64>) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::events::Recorder;
     use crate::testing::api::FakeApi;
     use crate::testing::runtime::FaultyRuntime;
 

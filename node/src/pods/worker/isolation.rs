@@ -1,12 +1,14 @@
-//! Delays the first container of a sandbox until the NetworkPolicies of its pod are in effect.
+//! Delays the sandbox and the containers of a pod until its NetworkPolicies can apply and are in effect.
 
 use super::{Failure, Worker};
 use crate::node::firewall;
-use crate::pods::observed::{Observed, has_host_network};
+use crate::pods::observed::{Observed, has_host_network, uid};
+use crate::pods::status;
 use crate::static_pods::is_static;
 use api_client::isolation::Enforcement;
 use k8s_openapi::api::core::v1::Pod;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -19,6 +21,54 @@ const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Worker {
+    /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them.
+    pub(super) fn record_addresses(&self, pod: &Pod, observed: &Observed) {
+        let Some(real) = &self.shared.options.real else { return };
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
+        let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
+        real.sandboxes.send_if_modified(|all| all.set(uid(pod), namespace, addresses));
+    }
+
+    /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.
+    pub(super) fn require_firewall(&self, pod: &Pod) -> Result<(), Failure> {
+        if has_host_network(pod) || !self.shared.options.is_firewall_failing() {
+            return Ok(());
+        }
+        let message = format!("network is not ready: {}", firewall::MESSAGE);
+        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", message.clone());
+        Err(Failure::Sandbox(message))
+    }
+
+    /// Returns false and posts an event if NetworkPolicies cannot apply to the pod, because its stored status lacks an address of its
+    /// sandbox. The owner of a pod can make every write of the status fail, for example with a pod near the size limit.
+    pub(super) fn check_stored_addresses(
+        &mut self,
+        pod: &Arc<Pod>,
+        observed: &Observed,
+        report_error: Option<&str>,
+    ) -> bool {
+        let has_firewall = self.shared.options.real.as_ref().is_some_and(|real| real.firewall.is_some());
+        if !has_firewall || has_host_network(pod) || is_static(pod) {
+            return true;
+        }
+        let newest = self.written.apply(Arc::clone(pod));
+        let stored = newest.status.as_ref().and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
+        let is_stored = |ip: &String| stored.iter().any(|one| one.ip == *ip);
+        let Some(sandbox) = observed.sandbox().filter(|sandbox| !sandbox.ips.iter().all(is_stored)) else {
+            return true;
+        };
+        let reported = status::first_of_each_family(&sandbox.ips);
+        let cause = if let Some(extra) = sandbox.ips.iter().find(|&ip| !reported.contains(ip)) {
+            format!("NetworkPolicies protect one address per IP family, but the CNI plugin has also assigned {extra}")
+        } else {
+            let error = report_error.unwrap_or("a concurrent write or an admission webhook has changed the pod");
+            format!("failed to write the pod's address to its status: {error}")
+        };
+        self.shared.recorder.pod(pod, None, true, "NetworkNotReady", format!("network is not ready: {cause}"));
+        false
+    }
+
     /// Fails with an event if the rules are not ready in time. Restarts in an existing sandbox do not wait. Nor do static pods,
     /// which must start without the API server. Returns false if the labels of the pod change meanwhile.
     pub(super) async fn wait_for_isolation(&self, pod: &Pod, observed: &Observed) -> Result<bool, Failure> {

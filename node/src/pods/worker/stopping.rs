@@ -5,8 +5,8 @@ use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::termination_order::TerminationOrder;
-use crate::probes::Probes;
 use crate::probes::handler::Target;
+use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use kube::api::{DeleteParams, Preconditions};
@@ -154,6 +154,15 @@ impl Worker {
             self.shared.recorder.pod(pod, None, true, "LifecycleHTTPFallback", message);
         }
         Ok(())
+    }
+
+    fn target(&self, pod: &Pod, observed: &Observed, id: &str) -> Target {
+        Target {
+            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
+            container_id: id.to_owned(),
+            pod_ip: probes::address(pod, observed, &self.shared.options.node_ip.to_string()),
+            runtime: Arc::clone(&self.shared.runtime),
+        }
     }
 
     /// Removes the sandboxes and folders of a stopped pod, and deletes the pod from the API server.

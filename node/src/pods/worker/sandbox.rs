@@ -1,0 +1,74 @@
+//! Creates the sandbox of a pod.
+
+use super::{Failure, Worker};
+use crate::container_setup::{API_MAX, network};
+use crate::pods::config;
+use crate::pods::observed::Observed;
+use crate::pods::resources::Size;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::node::v1::RuntimeClass;
+use kube::Api;
+use node_cri::SandboxConfig;
+use std::sync::Arc;
+
+impl Worker {
+    /// Stops the earlier sandboxes of the pod, if it has any, and creates a new one.
+    pub(super) async fn replace_sandbox(
+        &mut self,
+        pod: &Pod,
+        observed: &Observed,
+        attempt: u32,
+    ) -> Result<(), Failure> {
+        let runtime = Arc::clone(&self.shared.runtime);
+        self.prepare_claims(pod).await?;
+        self.require_firewall(pod)?;
+        for old in &observed.sandboxes {
+            // A sandbox that ended by itself keeps its address until it is stopped.
+            runtime.stop_pod_sandbox(&old.id).await?;
+            if observed.containers.iter().all(|one| one.sandbox_id != old.id) {
+                runtime.remove_pod_sandbox(&old.id).await?;
+            }
+        }
+        if !observed.sandboxes.is_empty() {
+            let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
+            self.shared.recorder.pod(pod, None, false, "SandboxChanged", message);
+        }
+        if let Err(error) = self.create_sandbox(pod, attempt).await {
+            let message = format!("Failed to create pod sandbox: {}", error.message());
+            self.shared.recorder.pod(pod, None, true, "FailedCreatePodSandBox", message);
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
+        let mut sandbox = self.sandbox_config(pod, attempt).await?;
+        if let Some(name) =
+            pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).filter(|name| !name.is_empty())
+        {
+            let classes = Api::<RuntimeClass>::all(self.shared.client.clone());
+            let missing = || Failure::Sandbox(format!("runtimeclass.node.k8s.io {name:?} not found"));
+            sandbox.runtime_handler =
+                tokio::time::timeout(API_MAX, classes.get_opt(name)).await??.ok_or_else(missing)?.handler;
+        }
+        let ids = self.user_namespace(pod, Some(sandbox.runtime_handler.as_str())).await;
+        sandbox.host.own_users = ids.map_err(Failure::Sandbox)?;
+        self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
+        self.shared.runtime.run_pod_sandbox(&sandbox).await?;
+        Ok(())
+    }
+
+    pub(super) async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {
+        let mut sandbox = config::sandbox(pod, attempt, String::new());
+        sandbox.cgroup_parent = self.shared.cgroups.as_ref().map(|cgroups| cgroups.path_of(pod)).unwrap_or_default();
+        sandbox.resources = Size::of_pod(pod).for_kernel();
+        let Some(setup) = &self.shared.setup else { return Ok(sandbox) };
+        let failed = |error| Failure::Sandbox(format!("failed to create the folder of the pod's logs: {error}"));
+        sandbox.log_directory = setup.create_log_folder(pod).await.map_err(failed)?;
+        let mut sandbox = setup.sandbox(pod, sandbox).await.map_err(Failure::Sandbox)?;
+        for message in network::apply_limits(&mut sandbox.dns) {
+            self.shared.recorder.pod(pod, None, true, "DNSConfigForming", message);
+        }
+        Ok(sandbox)
+    }
+}

@@ -1,0 +1,66 @@
+//! The state that all workers share, and the release of the resources that a stopped pod has on the node.
+
+use crate::cgroups::Cgroups;
+use crate::container_setup::{ContainerSetup, storage};
+use crate::events::Recorder;
+use crate::node::state::State;
+use crate::options::Options;
+use crate::pods::roster::Roster;
+use crate::user_namespaces;
+use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
+use kube::Client;
+use node_cri::Runtime;
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// State that all workers of an agent share.
+pub struct Shared {
+    pub(crate) client: Client,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) recorder: Recorder,
+    pub(crate) options: Arc<Options>,
+    /// Prepares real containers; `None` for simulated nodes.
+    pub(crate) setup: Option<Arc<ContainerSetup>>,
+    /// The scheme of container IDs.
+    pub(crate) runtime_name: String,
+    pub(crate) roster: Roster,
+    /// `None` if pods get no cgroups of their own.
+    pub(crate) cgroups: Option<Cgroups>,
+    pub(crate) state: watch::Sender<State>,
+}
+
+impl Shared {
+    /// Releases the emptyDirs of a stopped pod, and its resources outside of its folder. The folder must stay until this has succeeded.
+    pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
+        let Some(real) = &self.options.real else { return Ok(()) };
+        real.sandboxes.send_if_modified(|all| all.remove(uid));
+        // First, since other pods may be waiting for its devices and ReadWriteOncePod volumes.
+        self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
+        exclusive::release(&real.root, uid).await?;
+        if let Some(cgroups) = &self.cgroups
+            && let Err(error) = cgroups.remove_pod(uid, &self.roster).await
+        {
+            tracing::warn!(uid, %error, "failed to remove the cgroup of a pod");
+        }
+        user_namespaces::release(&real.root, uid)?;
+        // These mounts would keep the devices of the volumes busy.
+        let parts = pod_folder(&real.root, uid).join(SUB_PATHS);
+        mounts::remove_async(parts).await?;
+        // Drivers and thousands of image volumes can take minutes. Further pods would be evicted for this space meanwhile.
+        let empty_dirs = storage::empty_dir_folder(&real.root, uid, "");
+        let freeing = mounts::remove_async(empty_dirs);
+        // The removal of the remaining folders tries again after a failure, and logs it.
+        let (_, released) = tokio::join!(freeing, self.release_drivers_and_images(&real.root, uid));
+        released
+    }
+
+    async fn release_drivers_and_images(&self, root: &Path, uid: &str) -> std::io::Result<()> {
+        if let Some(setup) = &self.setup {
+            // A driver that is missing does not keep the others from being called.
+            let released = setup.hardware.dra.unprepare(uid).await.and(setup.csi.tear_down(uid).await);
+            released.inspect_err(|error| tracing::warn!(uid, "{error}; retrying")).map_err(std::io::Error::other)?;
+        }
+        self.unmount_images(root, uid).await
+    }
+}
