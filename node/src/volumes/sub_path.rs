@@ -41,12 +41,20 @@ pub struct Error {
     source: io::Error,
 }
 
+/// The origin of the files in a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// The agent writes them, as for a ConfigMap. New folders always count for the limit of the pod.
+    Generated,
+    /// New folders count only if the volume is in memory.
+    Other,
+}
+
 /// Opens `path` in a volume of the pod. Missing folders are created with the mode of the volume's folder.
-/// `is_generated` is true for a volume with generated files, such as a ConfigMap.
 ///
 /// # Errors
 /// The path leads out of the volume, or cannot be created.
-pub fn open(pod_folder: &Path, volume: &Path, path: &str, is_generated: bool) -> Result<OwnedFd, Error> {
+pub fn open(pod_folder: &Path, volume: &Path, path: &str, content: Content) -> Result<OwnedFd, Error> {
     let unprepared = |source: io::Error| Error { step: "prepare subPath", source };
     let not_made = |source: io::Error| Error { step: "create subPath directory", source };
     // `O_PATH` does not open the file itself, so a volume that is a FIFO does not block.
@@ -62,7 +70,7 @@ pub fn open(pod_folder: &Path, volume: &Path, path: &str, is_generated: bool) ->
         match beneath(&root, &done.join(name)) {
             Ok(_) => {}
             Err(Errno::NOENT) => {
-                count_new_folder(pod_folder, volume, &root, is_generated).map_err(not_made)?;
+                count_new_folder(pod_folder, volume, &root, content).map_err(not_made)?;
                 make(&root, &done, Path::new(name)).map_err(not_made)?;
             }
             Err(error) => return Err(unprepared(error.into())),
@@ -81,9 +89,9 @@ fn beneath(root: &OwnedFd, path: &Path) -> rustix::io::Result<OwnedFd> {
 
 /// Enforces [`FOLDERS_MAX`]. The counts are kept in files, because the folders outlast restarts of the agent. These files
 /// are sparse, so they need no free blocks.
-fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd, is_generated: bool) -> io::Result<()> {
+fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd, content: Content) -> io::Result<()> {
     // On a disk, an emptyDir is measured, and the other volumes can be filled by their containers anyway.
-    if !is_generated && !MEMORY_FILE_SYSTEMS.contains(&fstatfs(root)?.f_type) {
+    if content == Content::Other && !MEMORY_FILE_SYSTEMS.contains(&fstatfs(root)?.f_type) {
         return Ok(());
     }
     // A pod with only host paths has no folder yet.
@@ -152,13 +160,13 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
-        super::open(tempfile::tempdir().unwrap().path(), volume, path, false)
+        super::open(tempfile::tempdir().unwrap().path(), volume, path, Content::Other)
     }
 
     #[test]
     fn the_folders_of_a_pod_in_memory_are_limited() {
         let (pod, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path, false);
+        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path, Content::Other);
         for number in 0..FOLDERS_MAX / 2 {
             open(&format!("{number}/inner")).unwrap();
         }
@@ -191,7 +199,7 @@ mod tests {
         }
         let pod = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| Memory::mount(pod.path().join(name)));
-        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part", false);
+        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part", Content::Other);
         for _ in 0..=FOLDERS_MAX {
             open(&first).unwrap();
             fs::remove_dir(first.0.join("part")).unwrap();
@@ -213,8 +221,8 @@ mod tests {
             return eprintln!("skipped: failed to mount a hugetlbfs: {error}");
         }
         fs::File::create(pod.path().join(FOLDERS_FILE)).unwrap().set_len(FOLDERS_MAX - 1).unwrap();
-        super::open(pod.path(), &volume.0, "last", false).unwrap();
-        assert!(super::open(pod.path(), &volume.0, "more", false).is_err());
+        super::open(pod.path(), &volume.0, "last", Content::Other).unwrap();
+        assert!(super::open(pod.path(), &volume.0, "more", Content::Other).is_err());
     }
 
     #[test]
@@ -225,7 +233,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let [disk, volume] = ["disk", "volume"].map(|name| Memory::mount(root.path().join(name)));
         fs::write(disk.0.join("large"), vec![1_u8; 1 << 20]).unwrap_err();
-        super::open(&disk.0, &volume.0, "part", false).unwrap();
+        super::open(&disk.0, &volume.0, "part", Content::Other).unwrap();
     }
 
     #[test]

@@ -4,7 +4,8 @@ use super::{CLAIM, NFS, has_generated_files, kind, nested, volume_path, volumes_
 use crate::container_setup::environment::expand;
 use crate::pods::config::wants_recursive_read_only;
 use crate::pods::observed::uid;
-use crate::volumes::{SUB_PATHS, fail_if_abandoned, in_volumes, mounts, pod_folder, sub_path};
+use crate::volumes::sub_path::{self, Content};
+use crate::volumes::{SUB_PATHS, fail_if_abandoned, in_volumes, mounts, pod_folder};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use node_cri::{Mount, MountedImage, Propagation};
 use std::cell::RefCell;
@@ -34,7 +35,7 @@ pub(crate) async fn mounts(
         let volume = volumes.get(mount.name.as_str()).copied();
         let volume = volume.ok_or_else(|| format!("volume {:?} is not in the pod", mount.name))?;
         let (mut host, is_read_only) = volume_path(root, uid(pod), volume);
-        let is_generated = has_generated_files(volume);
+        let content = if has_generated_files(volume) { Content::Generated } else { Content::Other };
         let (part, mut image) = (requested_sub_path(mount, lookup)?, None);
         if let Some(source) = &volume.image
             && !mounts::is_mounted_async(&host).await.map_err(|error| error.to_string())?
@@ -57,7 +58,7 @@ pub(crate) async fn mounts(
             let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
-                let part = sub_path::open(&folder, &volume, &part, is_generated);
+                let part = sub_path::open(&folder, &volume, &part, content);
                 fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
@@ -65,7 +66,7 @@ pub(crate) async fn mounts(
             mounted.map_err(|error| failed(error.step, &error))?;
             host = target;
         }
-        if is_generated {
+        if content == Content::Generated {
             generated.insert(absolute(&mount.mount_path));
         }
         list.push(Mount {

@@ -1,6 +1,6 @@
 //! Creates the mount points that are inside the volumes with generated files. Runtimes cannot, since these volumes are read-only.
 
-use crate::volumes::sub_path;
+use crate::volumes::sub_path::{self, Content};
 use node_cri::Mount;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,7 +16,8 @@ pub(super) fn create_mount_points(pod_folder: &Path, mut mounts: Vec<Mount>, gen
             && let Ok(inside) = path.strip_prefix(&outer.container_path)
             // A file can only be mounted on a file of the volume.
             && !Path::new(&mount.host_path).metadata().is_ok_and(|found| !found.is_dir())
-            && let Err(error) = sub_path::open(pod_folder, Path::new(&outer.host_path), &inside.to_string_lossy(), true)
+            && let Err(error) =
+                sub_path::open(pod_folder, Path::new(&outer.host_path), &inside.to_string_lossy(), Content::Generated)
         {
             tracing::warn!(volume = outer.host_path, %error, "failed to create a mount point");
         }
