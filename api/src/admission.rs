@@ -14,6 +14,7 @@ mod event_rate_limit;
 mod limit_ranger;
 mod machine_volumes;
 mod namespace_lifecycle;
+mod network_controller;
 mod node_restriction;
 mod node_selector;
 mod optional;

@@ -20,6 +20,7 @@ mod validating_policy;
 mod view;
 mod webhook;
 
+use super::network_controller;
 use crate::registry::metadata::dedup_owners;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Part, Registry};
@@ -87,7 +88,7 @@ impl Request<'_> {
     /// Runs the mutating policies and webhooks. The object of a deletion is null.
     pub(crate) fn mutate<'f>(&'f self, object: &'f mut Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
-            if self.is_network_election(object) {
+            if network_controller::is_exempt(self.kind, self.cx, self.name(object)) {
                 return Ok(());
             }
             if self.has_implicit_status() {
@@ -121,7 +122,7 @@ impl Request<'_> {
     /// Runs the validating policies, and then all validating webhooks at once.
     pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
-            if self.is_network_election(object) {
+            if network_controller::is_exempt(self.kind, self.cx, self.name(object)) {
                 return Ok(());
             }
             let mut outcome = Ok(());

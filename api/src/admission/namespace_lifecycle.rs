@@ -1,12 +1,12 @@
 //! NamespaceLifecycle: rejects new objects in missing or terminating namespaces, and the deletion of system namespaces.
 
+use super::network_controller;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::{Cause, Status};
 
-/// Namespaces that cannot be deleted. Unlike in kube-apiserver, they include `kube-node-lease`, which here contains default roles
-/// and the ConfigMaps from which nodes read NetworkPolicies.
-const PROTECTED: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
+/// Namespaces that cannot be deleted. kube-apiserver protects only the first three.
+const PROTECTED: &[&str] = &["default", "kube-system", "kube-public", network_controller::NAMESPACE];
 const NAMESPACES: GroupResource<'static> = GroupResource { group: "", resource: "namespaces" };
 
 /// Checks a new object, or a token, binding or eviction for the object with this name. Access reviews are exempt, because the

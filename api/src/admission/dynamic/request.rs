@@ -2,8 +2,6 @@
 
 use super::GROUP;
 use super::config::Config;
-use crate::auth::authz::node::LEASE_NAMESPACE;
-use crate::auth::user::NETWORK_CONTROLLER;
 use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
@@ -12,11 +10,6 @@ use api_machinery::status::Status;
 use api_storage::Stored;
 use serde_json::{Value, json};
 use std::sync::{Arc, OnceLock};
-
-/// Namespace and name of the network controller's Lease.
-const NETWORK_LEASE: (&str, &str) = ("kube-system", "raftsman-network-controller");
-/// The user with which servers compete for [`NETWORK_LEASE`].
-const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
 /// The operation, with the stored object if there is one.
 #[derive(Clone, Copy)]
@@ -61,7 +54,7 @@ impl<'a> Request<'a> {
         operation: Operation<'a>,
     ) -> Option<Self> {
         let config = registry.dynamic_admission().config()?;
-        let http = cx.request.filter(|_| !is_exempt(kind) && !is_resolved_network_policy(kind, cx))?;
+        let http = cx.request.filter(|_| !is_exempt(kind))?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
         Some(Self { registry, config, cx, http, kind, requested, operation, unmutated_bytes: OnceLock::new() })
     }
@@ -84,14 +77,6 @@ impl<'a> Request<'a> {
 
     pub(super) fn is_for_namespace(&self) -> bool {
         self.kind.key() == ("", "namespaces")
-    }
-
-    /// True if a server writes the Lease of the network controller, to which no webhook or policy applies. After a reboot, the pod of
-    /// a webhook can wait for that controller. This is not part of [`Self::new`], because only the body of a create has the name.
-    pub(super) fn is_network_election(&self, object: &Value) -> bool {
-        self.cx.user.name == CONTROLLER_MANAGER
-            && self.kind.key() == ("coordination.k8s.io", "leases")
-            && (self.cx.namespace, self.name(object)) == NETWORK_LEASE
     }
 
     /// The Namespace of the object; `None` for a cluster-scoped one.
@@ -158,12 +143,6 @@ impl<'a> Request<'a> {
 fn is_exempt(kind: &Kind) -> bool {
     kind.custom().is_none()
         && matches!(kind.info.group.as_str(), GROUP | "authentication.k8s.io" | "authorization.k8s.io")
-}
-
-/// True if the network controller writes a ConfigMap from which nodes read a NetworkPolicy. After a rejection, also by a webhook that
-/// is down, pods would run without isolation.
-fn is_resolved_network_policy(kind: &Kind, cx: &Cx<'_>) -> bool {
-    cx.user.name == NETWORK_CONTROLLER && cx.namespace == LEASE_NAMESPACE && kind.key() == ("", "configmaps")
 }
 
 /// Removes the fields that Go omits.
