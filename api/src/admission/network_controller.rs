@@ -7,7 +7,9 @@ use crate::registry::{Cx, Kind};
 
 /// Namespace of the ConfigMaps from which nodes read NetworkPolicies, and of the roles for them. It cannot be deleted.
 pub(super) const NAMESPACE: &str = LEASE_NAMESPACE;
-/// The user with which servers compete for the Lease of the controller.
+/// Namespace and name of the controller's Lease.
+const LEASE: (&str, &str) = ("kube-system", "raftsman-network-controller");
+/// The user with which servers compete for [`LEASE`].
 const CANDIDATE: &str = "system:kube-controller-manager";
 
 /// True for the writes of the controller's ConfigMaps and Lease, to which no webhook or policy applies. After a rejection, also by a
@@ -15,11 +17,7 @@ const CANDIDATE: &str = "system:kube-controller-manager";
 pub(super) fn is_exempt(kind: &Kind, cx: &Cx<'_>, name: &str) -> bool {
     match kind.key() {
         ("", "configmaps") => cx.user.name == NETWORK_CONTROLLER && cx.namespace == NAMESPACE,
-        ("coordination.k8s.io", "leases") => {
-            // The controller has one name for its Lease and, with a prefix, for its user.
-            let is_own = NETWORK_CONTROLLER.strip_prefix("system:") == Some(name);
-            cx.user.name == CANDIDATE && cx.namespace == "kube-system" && is_own
-        }
+        ("coordination.k8s.io", "leases") => cx.user.name == CANDIDATE && (cx.namespace, name) == LEASE,
         _ => false,
     }
 }
