@@ -11,6 +11,9 @@ const BYTES_PER_SEAT: u64 = 100_000;
 const WATCHES_PER_SEAT: u32 = 10;
 /// Time that the notification of [`WATCHES_PER_SEAT`] watches takes.
 const NOTIFICATION_TIME: Duration = Duration::from_millis(5);
+/// Maximum number of watches that count for a write, which limits its final work to 2.5 seat-seconds. kube-apiserver has no limit,
+/// so one user's watches can make each write of a kubelet or controller fill its priority level for seconds.
+const COUNTED_WATCHES_MAX: u32 = 5_000;
 /// The part of a level's nominal seats that one request can get.
 const LEVEL_PART: f64 = 0.15;
 
@@ -46,7 +49,7 @@ impl Work {
         if watches < WATCHES_PER_SEAT {
             return Self::of(1);
         }
-        let final_seats = watches.div_ceil(WATCHES_PER_SEAT);
+        let final_seats = watches.min(COUNTED_WATCHES_MAX).div_ceil(WATCHES_PER_SEAT);
         Self { seats: 1, final_seats, final_time: NOTIFICATION_TIME }.narrowed(seats_max.max(1))
     }
 
@@ -99,6 +102,14 @@ mod tests {
         assert_eq!(write(25), Work { seats: 1, final_seats: 3, final_time: Duration::from_millis(5) });
         assert_eq!(write(1000), Work { seats: 1, final_seats: 10, final_time: Duration::from_millis(50) });
         assert_eq!(write(1000).width(), 10);
+    }
+
+    #[test]
+    fn the_final_seats_of_a_write_end_soon_with_any_number_of_watches() {
+        let longest = Work { seats: 1, final_seats: 10, final_time: Duration::from_millis(250) };
+        for watches in [5_000, 100_000, u32::MAX] {
+            assert_eq!(Work::write(watches, 10), longest, "{watches} watches");
+        }
     }
 
     #[test]
