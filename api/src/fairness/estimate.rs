@@ -26,7 +26,7 @@ pub(super) fn work(info: &RequestInfo, flow: &Flow, registry: &Registry, watches
 /// True if a watch sends the current objects first.
 fn begins_with_list(info: &RequestInfo) -> bool {
     let query = info.query();
-    query.flag("sendInitialEvents") == Some(true) || matches!(query.text("resourceVersion"), "" | "0")
+    query.flag("sendInitialEvents") == Some(true) || matches!(query.revision(), Ok(None | Some(0)))
 }
 
 /// The total length of the objects that a list processes. 0 if it is not known, as for resources that are not served.
@@ -46,21 +46,25 @@ fn objects(info: &RequestInfo, store: &ResourceStore) -> u64 {
         return pods.count() as u64;
     }
     let stored = store.cached_objects().unwrap_or_default();
+    objects_max(info).map_or(stored, |limit| stored.min(limit))
+}
+
+/// The `limit` of a request, if it bounds the number of objects that are processed.
+fn objects_max(info: &RequestInfo) -> Option<u64> {
     let query = info.query();
     let is_filtered = ["labelSelector", "fieldSelector"].iter().any(|name| !query.text(name).is_empty());
+    // Watches, and lists at any revision, ignore the limit.
+    let is_ignored = info.verb() == Verb::Watch || query.revision() == Ok(Some(0));
     match query.number("limit") {
-        // A list at any revision ignores the limit.
-        Ok(Some(limit)) if limit > 0 && !is_filtered && query.text("resourceVersion") != "0" => {
-            stored.min(limit.unsigned_abs())
-        }
-        _ => stored,
+        Ok(Some(limit)) if limit > 0 && !is_filtered && !is_ignored => Some(limit.unsigned_abs()),
+        _ => None,
     }
 }
 
 /// The node whose pods a list reads from the index of the cache. A list at an older revision may read all pods from the store.
 fn indexed_node(info: &RequestInfo) -> Option<String> {
     let query = info.query();
-    let is_current = matches!(query.text("resourceVersion"), "" | "0") && query.text("continue").is_empty();
+    let is_current = matches!(query.revision(), Ok(None | Some(0))) && query.text("continue").is_empty();
     selected_node(info).filter(|_| is_current)
 }
 
@@ -68,6 +72,31 @@ fn indexed_node(info: &RequestInfo) -> Option<String> {
 mod tests {
     use super::*;
     use ::http::Method;
+
+    fn pods(query: &str) -> RequestInfo {
+        RequestInfo::from_parts(&Method::GET, "/api/v1/pods", query).expect("a good path")
+    }
+
+    #[test]
+    fn a_limit_that_the_handler_ignores_does_not_lower_the_estimate() {
+        for (query, expected) in [
+            ("limit=1", Some(1)),
+            ("limit=1&resourceVersion=07", Some(1)),
+            ("limit=1&resourceVersion=0", None),
+            ("limit=1&resourceVersion=00", None),
+            ("limit=1&watch=1", None),
+        ] {
+            assert_eq!(objects_max(&pods(query)), expected, "{query}");
+        }
+    }
+
+    #[test]
+    fn a_watch_from_revision_zero_in_any_spelling_is_estimated_as_a_list() {
+        for (revision, expected) in [("", true), ("0", true), ("00", true), ("07", false)] {
+            let info = pods(&format!("watch=1&resourceVersion={revision}"));
+            assert_eq!(begins_with_list(&info), expected, "{revision}");
+        }
+    }
 
     #[test]
     fn only_a_list_of_the_current_pods_of_one_node_is_estimated_by_the_index() {

@@ -1,7 +1,6 @@
 //! GET of one object, of its status or of its scale.
 
 use super::Call;
-use super::list::parse_revision;
 use super::negotiate::{Encoding, View};
 use super::watch::of_watch;
 use crate::http::Body;
@@ -12,13 +11,10 @@ use api_storage::ReadRevision;
 
 impl Call<'_> {
     pub(super) async fn get(&self) -> Result<Response<Body>, Status> {
-        let revision = match self.query().get("resourceVersion") {
+        let revision = match self.query().revision().map_err(of_watch)? {
             None => ReadRevision::Consistent,
-            Some(text) => match parse_revision(text).map_err(of_watch)? {
-                None => ReadRevision::Consistent,
-                Some(0) => ReadRevision::Any,
-                Some(revision) => ReadRevision::NotOlderThan(revision),
-            },
+            Some(0) => ReadRevision::Any,
+            Some(revision) => ReadRevision::NotOlderThan(revision),
         };
         let read = self.kind.store()?.get(self.scope(), self.name(), revision).await;
         let stored = read.map_err(|error| self.kind.status(&error, self.name()))?;

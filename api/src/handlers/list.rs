@@ -10,7 +10,6 @@ use crate::registry::form::Form;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupKind;
 use api_machinery::partial::MetaVersion;
 use api_machinery::status::Status;
@@ -38,7 +37,7 @@ impl Call<'_> {
         validate_list(query)?;
         query.number("timeoutSeconds")?;
         let limit = query.number("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
-        let revision = parse_revision(query.text("resourceVersion"))?;
+        let revision = query.revision()?;
         let continue_token = query.get("continue").filter(|token| !token.is_empty()).map(str::to_owned);
         if continue_token.is_some() && revision.is_some_and(|revision| revision != 0) {
             return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
@@ -112,24 +111,6 @@ impl Call<'_> {
     }
 }
 
-/// Parses a resourceVersion in a request; "" is none.
-pub(super) fn parse_revision(text: &str) -> Result<Option<i64>, Status> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    match text.parse::<i64>() {
-        Ok(revision) if digits => Ok(Some(revision)),
-        _ => {
-            let why = if digits { "value out of range" } else { "invalid syntax" };
-            Err(Status::bad_request(format!(
-                "invalid resource version: resourceVersion: Invalid value: {text}: strconv.ParseUint: parsing {text}: {why}",
-                text = quote(text)
-            )))
-        }
-    }
-}
-
 /// The checks of `ValidateListOptions` in kube-apiserver for lists.
 pub(super) fn validate_list(query: &Query) -> Result<(), Status> {
     let mut errors = ErrorList::new();
@@ -146,7 +127,7 @@ pub(super) fn validate_list(query: &Query) -> Result<(), Status> {
         if !matches!(revision_match, EXACT | NOT_OLDER_THAN) {
             errors.push(Error::not_supported(&path, revision_match, &[EXACT, NOT_OLDER_THAN, ""]));
         }
-        if revision_match == EXACT && revision == "0" {
+        if revision_match == EXACT && query.revision() == Ok(Some(0)) {
             let why = "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"";
             errors.push(Error::forbidden(&path, why));
         }
@@ -241,11 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_are_canonical_numbers() {
-        assert_eq!(parse_revision("").expect("none"), None);
-        assert_eq!(parse_revision("17").expect("a number"), Some(17));
-        for bad in ["abc", "-1", "+1", "1.5", "99999999999999999999"] {
-            assert_eq!(parse_revision(bad).expect_err(bad).code, 400, "{bad}");
-        }
+    fn an_exact_list_at_revision_zero_is_rejected_in_any_spelling() {
+        assert!(validate_list(&Query::parse("resourceVersionMatch=Exact&resourceVersion=00")).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Step 12 of the path of a write: sends events to clients.
 
-use super::list::{parse_revision, validate_watch};
+use super::list::validate_watch;
 use super::negotiate::{self, Encoding, View};
 use super::watch_body::{EncodedView, Encoder, WatchBody};
 use super::watch_custom::CustomEvents;
@@ -35,7 +35,7 @@ impl Call<'_> {
             None | Some(0) => TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random::<f64>()),
             Some(seconds) => Duration::from_secs(seconds.max(0).unsigned_abs()),
         };
-        let start = match parse_revision(query.text("resourceVersion")).map_err(of_watch)? {
+        let start = match query.revision().map_err(of_watch)? {
             None => WatchStart::Unset,
             Some(0) => WatchStart::Any,
             Some(revision) => WatchStart::From(revision),

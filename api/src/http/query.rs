@@ -90,6 +90,28 @@ impl Query {
     pub fn number(&self, name: &str) -> Result<Option<i64>, Status> {
         self.get(name).map(parse_number).transpose()
     }
+
+    /// The value of `resourceVersion`; `None` if it is missing or empty. Leading zeros are allowed, so `00` is revision 0.
+    ///
+    /// # Errors
+    /// 400 with the message of kube-apiserver for anything else.
+    pub(crate) fn revision(&self) -> Result<Option<i64>, Status> {
+        self.get("resourceVersion").filter(|text| !text.is_empty()).map(parse_revision).transpose()
+    }
+}
+
+fn parse_revision(text: &str) -> Result<i64, Status> {
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    match text.parse::<i64>() {
+        Ok(revision) if digits => Ok(revision),
+        _ => {
+            let why = if digits { "value out of range" } else { "invalid syntax" };
+            Err(Status::bad_request(format!(
+                "invalid resource version: resourceVersion: Invalid value: {text}: strconv.ParseUint: parsing {text}: {why}",
+                text = quote(text)
+            )))
+        }
+    }
 }
 
 fn parse_number(value: &str) -> Result<i64, Status> {
@@ -181,6 +203,15 @@ mod tests {
     fn booleans_are_parsed_as_in_kube_apiserver() {
         for (text, want) in [("w", true), ("w=true", true), ("w=1", true), ("w=0", false), ("w=False", false)] {
             assert_eq!(Query::parse(text).flag("w"), Some(want), "{text}");
+        }
+    }
+
+    #[test]
+    fn revisions_consist_of_digits() {
+        let revision = |text: &str| Query::parse(&format!("resourceVersion={text}")).revision();
+        assert_eq!([revision(""), revision("17"), revision("00")], [Ok(None), Ok(Some(17)), Ok(Some(0))]);
+        for bad in ["abc", "-1", "%2B1", "1.5", "99999999999999999999"] {
+            assert_eq!(revision(bad).expect_err(bad).code, 400, "{bad}");
         }
     }
 
