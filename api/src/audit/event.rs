@@ -264,7 +264,7 @@ impl Event {
         if !self.annotations.is_empty() {
             out.field("annotations", &self.annotations);
         }
-        let mut line = escape(out.end());
+        let mut line = escape(valid_utf8(out.end()));
         line.push(b'\n');
         line
     }
@@ -350,6 +350,11 @@ impl Object {
         self.0.push(b'}');
         self.0
     }
+}
+
+/// Replaces invalid UTF-8 with U+FFFD, as the decoder of bodies does. An event contains a patch as the client sent it.
+fn valid_utf8(json: Vec<u8>) -> Vec<u8> {
+    String::from_utf8(json).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()).into_bytes()
 }
 
 /// Escapes the characters that Go's encoder escapes for HTML. In JSON they occur only within strings. Also replaces line breaks,

@@ -184,6 +184,15 @@ async fn a_list_that_is_not_read_to_its_end_leaves_a_valid_event() {
 }
 
 #[tokio::test]
+async fn invalid_utf8_in_a_patch_is_replaced_in_its_event() {
+    let fixture = Fixture::new(Mode::Blocking);
+    let record = fixture.record();
+    record.patch(|| Bytes::from_static(b"{\"a\":\"x\xffy\xe2\"}")).unwrap();
+    drop(record.respond(false, respond::text(StatusCode::OK, "ok")).await);
+    assert_eq!(fixture.events().await[0]["requestObject"], json!({"a": "x\u{fffd}y\u{fffd}"}));
+}
+
+#[tokio::test]
 async fn unread_lists_leave_memory_for_the_objects_of_writes() {
     let fixture = Fixture::new(Mode::Blocking);
     let _lists = futures::future::join_all((0..8).map(|_| unfinished(&fixture, OBJECT_BYTES_MAX))).await;
