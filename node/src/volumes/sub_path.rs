@@ -11,6 +11,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::mount::mount_bind;
 use sha2::{Digest, Sha256};
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -55,29 +56,57 @@ pub enum Content {
 /// # Errors
 /// The path leads out of the volume, or cannot be created.
 pub fn open(pod_folder: &Path, volume: &Path, path: &str, content: Content) -> Result<OwnedFd, Error> {
-    let unprepared = |source: io::Error| Error { step: "prepare subPath", source };
-    let not_made = |source: io::Error| Error { step: "create subPath directory", source };
     // `O_PATH` does not open the file itself, so a volume that is a FIFO does not block.
-    let root =
-        openat(CWD, volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|no| unprepared(no.into()))?;
-    let mut done = PathBuf::new();
+    let root = openat(CWD, volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(unprepared)?;
+    let create = |parent: &OwnedFd, name: &OsStr| -> io::Result<OwnedFd> {
+        count_new_folder(pod_folder, volume, &root, content)?;
+        make(&root, parent, name)
+    };
+    find_or_create(path, |prefix| beneath(&root, prefix), create)
+}
+
+/// Opens `path` with `look_up`, after `create` has added each missing folder to its parent.
+///
+/// Links can make a single lookup take milliseconds, and a path can have 2,000 names. So an existing path is looked up
+/// once, and the first missing name is found by bisection.
+fn find_or_create(
+    path: &str,
+    look_up: impl Fn(&Path) -> rustix::io::Result<OwnedFd>,
+    create: impl Fn(&OwnedFd, &OsStr) -> io::Result<OwnedFd>,
+) -> Result<OwnedFd, Error> {
+    let mut names = Vec::new();
     for component in Path::new(path).components() {
-        let name = match component {
-            Component::Normal(name) => name,
-            Component::CurDir => continue,
+        match component {
+            Component::Normal(name) => names.push(name),
+            Component::CurDir => {}
             _ => return Err(unprepared(io::Error::other("subPath leads out of the volume"))),
-        };
-        match beneath(&root, &done.join(name)) {
-            Ok(_) => {}
-            Err(Errno::NOENT) => {
-                count_new_folder(pod_folder, volume, &root, content).map_err(not_made)?;
-                make(&root, &done, Path::new(name)).map_err(not_made)?;
-            }
-            Err(error) => return Err(unprepared(error.into())),
         }
-        done.push(name);
     }
-    beneath(&root, &done).map_err(|error| unprepared(error.into()))
+    let open_prefix = |length: usize| look_up(&names[..length].iter().collect::<PathBuf>());
+    match open_prefix(names.len()) {
+        Err(Errno::NOENT) => {}
+        outcome => return outcome.map_err(unprepared),
+    }
+    // `folder` is the prefix with `existing` names. The prefix with `missing` names was not found.
+    let mut folder = open_prefix(0).map_err(unprepared)?;
+    let (mut existing, mut missing) = (0, names.len());
+    while existing + 1 < missing {
+        let middle = usize::midpoint(existing, missing);
+        match open_prefix(middle) {
+            Ok(found) => (folder, existing) = (found, middle),
+            Err(Errno::NOENT) => missing = middle,
+            Err(error) => return Err(unprepared(error)),
+        }
+    }
+    for &name in &names[existing..] {
+        folder = create(&folder, name).map_err(|source| Error { step: "create subPath directory", source })?;
+    }
+    // `folder` may have been moved out of the volume in the meantime.
+    open_prefix(names.len()).map_err(unprepared)
+}
+
+fn unprepared(source: impl Into<io::Error>) -> Error {
+    Error { step: "prepare subPath", source: source.into() }
 }
 
 /// Opens a path. Links in it are followed as long as they stay in the volume.
@@ -117,21 +146,21 @@ fn used_inodes(root: &OwnedFd) -> io::Result<Option<u64>> {
     Ok(found.f_files.saturating_sub(found.f_ffree).checked_sub(1))
 }
 
-/// Creates a folder with the mode of the volume's folder.
-fn make(root: &OwnedFd, parent: &Path, name: &Path) -> io::Result<()> {
-    let parent = beneath(root, parent)?;
-    match mkdirat(&parent, name, Mode::from_raw_mode(NEW_FOLDER_MODE)) {
-        // The container has created it in the meantime.
-        Err(Errno::EXIST) => return Ok(()),
-        outcome => outcome?,
-    }
+/// Creates a folder with the mode of the volume's folder, and opens it. Fails if the name is a link.
+fn make(root: &OwnedFd, parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+    let is_new = match mkdirat(parent, name, Mode::from_raw_mode(NEW_FOLDER_MODE)) {
+        Ok(()) => true,
+        // A container or another node has created it in the meantime.
+        Err(Errno::EXIST) => false,
+        Err(error) => return Err(error.into()),
+    };
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let made = openat(&parent, name, flags, Mode::empty())?;
+    let folder = openat(parent, name, flags, Mode::empty())?;
     // The container can have replaced it by another folder, whose mode must not change.
-    if fstat(&made)?.st_mode & PERMISSIONS & !INHERITED_MODE != NEW_FOLDER_MODE {
-        return Ok(());
+    if is_new && fstat(&folder)?.st_mode & PERMISSIONS & !INHERITED_MODE == NEW_FOLDER_MODE {
+        fs::set_permissions(by_descriptor(&folder), fs::Permissions::from_mode(fstat(root)?.st_mode & PERMISSIONS))?;
     }
-    fs::set_permissions(by_descriptor(&made), fs::Permissions::from_mode(fstat(root)?.st_mode & PERMISSIONS))
+    Ok(folder)
 }
 
 /// Mounts the file or folder from [`open`] on `target`, which is created.
@@ -150,17 +179,80 @@ pub fn bind(source: &OwnedFd, target: &Path) -> Result<(), Error> {
         }
         Ok(mount_bind(by_descriptor(source), target)?)
     };
-    mounted().map_err(|source| Error { step: "prepare subPath", source })
+    mounted().map_err(unprepared)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::volumes::mounts;
+    use std::cell::Cell;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
         super::open(tempfile::tempdir().unwrap().path(), volume, path, Content::Other)
+    }
+
+    /// Opens a path, and returns the number of lookups. `race` runs before the creation of each folder, and gets its name.
+    fn open_observed(volume: &Path, path: &str, race: impl Fn(&OsStr)) -> Result<usize, Error> {
+        let root = OwnedFd::from(fs::File::open(volume).unwrap());
+        let lookups = Cell::new(0);
+        let look_up = |prefix: &Path| {
+            lookups.set(lookups.get() + 1);
+            beneath(&root, prefix)
+        };
+        let create = |parent: &OwnedFd, name: &OsStr| {
+            race(name);
+            make(&root, parent, name)
+        };
+        find_or_create(path, look_up, create)?;
+        Ok(lookups.get())
+    }
+
+    #[test]
+    fn a_deep_path_needs_few_lookups() {
+        let volume = tempfile::tempdir().unwrap();
+        symlink(".", volume.path().join("link")).unwrap();
+        let mut existing = 0;
+        for depth in [1, 2, 100, 101, 255] {
+            let (path, created) = (format!("link{}", "/a".repeat(depth)), Cell::new(0));
+            let lookups = open_observed(volume.path(), &path, |_| created.set(created.get() + 1)).unwrap();
+            // The bisection of 256 names takes 8 lookups.
+            assert!(lookups <= 3 + 8, "{lookups} lookups at depth {depth}");
+            assert_eq!(created.get(), depth - existing);
+            assert_eq!(open_observed(volume.path(), &path, |_| ()).unwrap(), 1);
+            existing = depth;
+        }
+    }
+
+    #[test]
+    fn a_folder_that_appears_during_the_creation_is_used_and_keeps_its_mode() {
+        let volume = tempfile::tempdir().unwrap();
+        let raced = volume.path().join("a");
+        let race = |name: &OsStr| {
+            if name == "a" {
+                fs::create_dir(&raced).unwrap();
+                fs::set_permissions(&raced, fs::Permissions::from_mode(0o710)).unwrap();
+            }
+        };
+        open_observed(volume.path(), "a/b", race).unwrap();
+        assert_eq!(fs::metadata(&raced).unwrap().permissions().mode() & PERMISSIONS, 0o710);
+    }
+
+    #[test]
+    fn a_link_that_appears_during_the_creation_is_not_followed() {
+        let (volume, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let race = |name: &OsStr| symlink(outside.path(), volume.path().join(name)).unwrap();
+        assert!(open_observed(volume.path(), "a/b", race).is_err());
+        assert!(!outside.path().join("b").exists());
+    }
+
+    #[test]
+    fn a_folder_that_leaves_the_volume_during_the_creation_is_not_returned() {
+        let (volume, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::create_dir(volume.path().join("a")).unwrap();
+        let race = |_: &OsStr| fs::rename(volume.path().join("a"), outside.path().join("a")).unwrap();
+        assert!(open_observed(volume.path(), "a/b", race).is_err());
     }
 
     #[test]
