@@ -4,6 +4,7 @@
 //! The kernel resolves the path and does not leave the volume (`RESOLVE_BENEATH`). The mount is made from the open file,
 //! not from its name.
 
+use super::fail_if_abandoned;
 use crate::files::by_descriptor;
 use rustix::fs::{
     CWD, FileType, FsWord, Mode, OFlags, ResolveFlags, fstat, fstatfs, fstatvfs, mkdirat, openat, openat2,
@@ -17,6 +18,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use tokio_util::sync::CancellationToken;
 
 /// Mode of a new folder until it gets the mode of the volume. It marks the folder as new: containers have no use for such
 /// a mode.
@@ -54,11 +56,18 @@ pub enum Content {
 /// Opens `path` in a volume of the pod. Missing folders are created with the mode of the volume's folder.
 ///
 /// # Errors
-/// The path leads out of the volume, or cannot be created.
-pub fn open(pod_folder: &Path, volume: &Path, path: &str, content: Content) -> Result<OwnedFd, Error> {
+/// The path leads out of the volume, or cannot be created. No folder is created after `abandoned` is cancelled.
+pub fn open(
+    pod_folder: &Path,
+    volume: &Path,
+    path: &str,
+    content: Content,
+    abandoned: &CancellationToken,
+) -> Result<OwnedFd, Error> {
     // `O_PATH` does not open the file itself, so a volume that is a FIFO does not block.
     let root = openat(CWD, volume, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(unprepared)?;
     let create = |parent: &OwnedFd, name: &OsStr| -> io::Result<OwnedFd> {
+        fail_if_abandoned(abandoned)?;
         count_new_folder(pod_folder, volume, &root, content)?;
         make(&root, parent, name)
     };
@@ -189,8 +198,12 @@ mod tests {
     use std::cell::Cell;
     use std::os::unix::fs::{PermissionsExt, symlink};
 
+    fn open_for(pod_folder: &Path, volume: &Path, path: &str) -> Result<OwnedFd, Error> {
+        super::open(pod_folder, volume, path, Content::Other, &CancellationToken::new())
+    }
+
     fn open(volume: &Path, path: &str) -> Result<OwnedFd, Error> {
-        super::open(tempfile::tempdir().unwrap().path(), volume, path, Content::Other)
+        open_for(tempfile::tempdir().unwrap().path(), volume, path)
     }
 
     /// Opens a path, and returns the number of lookups. `race` runs before the creation of each folder, and gets its name.
@@ -256,9 +269,18 @@ mod tests {
     }
 
     #[test]
+    fn an_abandoned_sub_path_creates_no_folder() {
+        let (volume, abandoned) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        abandoned.cancel();
+        let pod_folder = volume.path().join("removed");
+        assert!(super::open(&pod_folder, volume.path(), "a", Content::Generated, &abandoned).is_err());
+        assert!(!pod_folder.exists() && !volume.path().join("a").exists());
+    }
+
+    #[test]
     fn the_folders_of_a_pod_in_memory_are_limited() {
         let (pod, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
-        let open = |path: &str| super::open(&pod.path().join("missing"), volume.path(), path, Content::Other);
+        let open = |path: &str| open_for(&pod.path().join("missing"), volume.path(), path);
         for number in 0..FOLDERS_MAX / 2 {
             open(&format!("{number}/inner")).unwrap();
         }
@@ -291,7 +313,7 @@ mod tests {
         }
         let pod = tempfile::tempdir().unwrap();
         let [first, second] = ["first", "second"].map(|name| Memory::mount(pod.path().join(name)));
-        let open = |volume: &Memory| super::open(pod.path(), &volume.0, "part", Content::Other);
+        let open = |volume: &Memory| open_for(pod.path(), &volume.0, "part");
         for _ in 0..=FOLDERS_MAX {
             open(&first).unwrap();
             fs::remove_dir(first.0.join("part")).unwrap();
@@ -313,8 +335,8 @@ mod tests {
             return eprintln!("skipped: failed to mount a hugetlbfs: {error}");
         }
         fs::File::create(pod.path().join(FOLDERS_FILE)).unwrap().set_len(FOLDERS_MAX - 1).unwrap();
-        super::open(pod.path(), &volume.0, "last", Content::Other).unwrap();
-        assert!(super::open(pod.path(), &volume.0, "more", Content::Other).is_err());
+        open_for(pod.path(), &volume.0, "last").unwrap();
+        assert!(open_for(pod.path(), &volume.0, "more").is_err());
     }
 
     #[test]
@@ -325,7 +347,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let [disk, volume] = ["disk", "volume"].map(|name| Memory::mount(root.path().join(name)));
         fs::write(disk.0.join("large"), vec![1_u8; 1 << 20]).unwrap_err();
-        super::open(&disk.0, &volume.0, "part", Content::Other).unwrap();
+        open_for(&disk.0, &volume.0, "part").unwrap();
     }
 
     #[test]

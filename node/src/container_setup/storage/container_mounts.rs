@@ -58,7 +58,7 @@ pub(crate) async fn mounts(
             let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
-                let part = sub_path::open(&folder, &volume, &part, content);
+                let part = sub_path::open(&folder, &volume, &part, content, &abandoned);
                 fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))
             });
@@ -84,9 +84,8 @@ pub(crate) async fn mounts(
     }
     let all = list.clone();
     let may_be_remote = volumes.values().any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some());
-    let created = in_volumes(pod, may_be_remote, move |_| {
-        nested::create_mount_points(&folder, all, &generated);
-        Ok(())
+    let created = in_volumes(pod, may_be_remote, move |abandoned| {
+        nested::create_mount_points(&folder, all, &generated, &abandoned)
     });
     created.await.map_err(|error| error.to_string())?;
     Ok(list)
