@@ -2,6 +2,9 @@
 //!
 //! It takes two permissions: the verb `impersonate:MODE` on the identity, and `impersonate-on:MODE:VERB` on the target of the
 //! request.
+//!
+//! A WebSocket begins with GET. As in kube-apiserver, `impersonate-on:MODE:get` on `pods/exec` is therefore enough to run
+//! commands if the impersonated user may do so: the additional check of `create` applies only to that user.
 
 use super::{AUTHENTICATION, Identity, on_part};
 use crate::auth::UserInfo;
