@@ -40,7 +40,6 @@ use pod_fields::PartialPod;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Types of the pod conditions that controllers and scheduler read.
 const POD_CONDITIONS: [&str; 5] =
@@ -50,9 +49,6 @@ const POD_CONDITIONS: [&str; 5] =
 pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {
     /// True if objects are found by their labels ([`crate::Index::labelled`]).
     const HAS_LABEL_INDEX: bool = false;
-
-    /// Delay of an event that wakes an idle informer. The events of that time are then handled together, which costs less CPU time.
-    const EVENT_DELAY: Duration = Duration::ZERO;
 
     /// Decodes a line of a watch. Fields that [`Self::trim`] removes may be missing.
     ///

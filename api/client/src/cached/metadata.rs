@@ -8,12 +8,8 @@ use kube::core::PartialObjectMeta;
 use serde::{Deserialize, Deserializer};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::Duration;
 
 impl Cached for PartialObjectMeta<DynamicObject> {
-    /// The garbage collector gets an event for nearly every write, and few of them need an action.
-    const EVENT_DELAY: Duration = Duration::from_millis(20);
-
     fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Arc<Self>>> {
         let event: WatchEvent<Object> = serde_json::from_str(line)?;
         Ok(map_event(event, |Object { metadata }| Arc::new(Self { types: None, metadata, _phantom: PhantomData })))

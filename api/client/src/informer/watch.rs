@@ -3,7 +3,7 @@
 use super::decode::{self, Decoded};
 use super::{Shared, version};
 use crate::{Cached, Key, lists};
-use futures::{AsyncBufReadExt, Stream, StreamExt, pin_mut};
+use futures::{AsyncBufReadExt, StreamExt, pin_mut};
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
 use kube::api::{ListParams, WatchEvent, WatchParams};
@@ -11,11 +11,9 @@ use kube::core::Request;
 use kube::{Api, Client, Error};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Time between the starts of two watches if the first one ended early. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(800);
@@ -120,7 +118,7 @@ impl<K: Cached> Watch<K> {
         request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let lines = self.client.request_stream(request).await?.lines();
         pin_mut!(lines);
-        while let Some(line) = next_line(&mut lines, K::EVENT_DELAY).await {
+        while let Ok(Some(line)) = timeout(IDLE_MAX, lines.next()).await {
             // Informers may share a thread, and the events of a server in the same process can always be ready.
             tokio::task::coop::consume_budget().await;
             let version = match decode::event(&line.map_err(Error::ReadEvents)?) {
@@ -185,53 +183,10 @@ impl<K: Cached> Watch<K> {
     }
 }
 
-/// The next line of a watch; `None` at its end or after [`IDLE_MAX`]. A line that was not ready is returned after `delay`.
-async fn next_line<S: Stream + Unpin>(lines: &mut S, delay: Duration) -> Option<S::Item> {
-    if let Poll::Ready(line) = poll_fn(|cx| Poll::Ready(lines.poll_next_unpin(cx))).await {
-        return line;
-    }
-    let line = timeout(IDLE_MAX, lines.next()).await.ok()??;
-    if !delay.is_zero() {
-        sleep(delay).await;
-    }
-    Some(line)
-}
-
 fn key_of<K: Cached>(object: &Decoded<K>) -> Key {
     object.as_deref().map_or_else(decode::Identity::key, Key::of)
 }
 
 fn version_of<K: Cached>(object: &Decoded<K>) -> Option<u64> {
     object.as_deref().map_or_else(|identity| identity.resource_version.parse().ok(), version)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures::stream;
-
-    const DELAY: Duration = Duration::from_millis(20);
-
-    #[tokio::test(start_paused = true)]
-    async fn only_the_line_that_ends_a_wait_is_delayed() {
-        let start = Instant::now();
-        let lines = stream::iter([0, 100, 105, 110, 200]).then(|ms| async move {
-            let due = start + Duration::from_millis(ms);
-            if due > Instant::now() {
-                sleep_until(due).await;
-            }
-        });
-        let (mut lines, mut returned_ms) = (Box::pin(lines), Vec::new());
-        while next_line(&mut lines, DELAY).await.is_some() {
-            returned_ms.push(start.elapsed().as_millis());
-        }
-        assert_eq!(returned_ms, [0, 120, 120, 120, 220]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_silent_watch_ends() {
-        let start = Instant::now();
-        assert_eq!(next_line(&mut stream::pending::<()>(), DELAY).await, None);
-        assert_eq!(start.elapsed(), IDLE_MAX);
-    }
 }
