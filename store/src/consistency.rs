@@ -86,8 +86,8 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
         Ok(None) => return false,
         Err(error) => {
             tracing::error!(%error, "failed to read the database");
-            // The cause may be temporary and hit each leader in turn, such as too many open files. Marks would then keep all
-            // members out of service for good. A start reads all rows, so it finds lasting damage without a mark.
+            // The cause may be temporary and hit each leader in turn, such as too many open files. Stored suspensions would then
+            // keep all members out of service permanently. A start reads all rows, so it finds lasting damage anyway.
             if can_be_repaired(replica) {
                 replica.suspend_until_restart();
                 replica.transfer_leadership().await;

@@ -53,7 +53,7 @@ fn objects(info: &RequestInfo, store: &ResourceStore) -> u64 {
 fn objects_max(info: &RequestInfo) -> Option<u64> {
     let query = info.query();
     let is_filtered = ["labelSelector", "fieldSelector"].iter().any(|name| !query.text(name).is_empty());
-    // Watches, and lists at any revision, ignore the limit.
+    // Watches and lists with `resourceVersion=0` ignore the limit.
     let is_ignored = info.verb() == Verb::Watch || query.revision() == Ok(Some(0));
     match query.number("limit") {
         Ok(Some(limit)) if limit > 0 && !is_filtered && !is_ignored => Some(limit.unsigned_abs()),

@@ -95,7 +95,7 @@ impl Replica {
         }));
     }
 
-    /// Like [`Self::suspend`], but writes no mark. Returns the database, unless the member was suspended already.
+    /// Like [`Self::suspend`], but does not write the file `DAMAGED`. Returns the database, unless the member was suspended already.
     pub(crate) fn suspend_until_restart(&self) -> Option<Arc<Generation>> {
         let damaged = self.state.suspend()?;
         tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
