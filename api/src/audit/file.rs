@@ -139,11 +139,11 @@ impl OldFiles {
         Ok(found)
     }
 
-    /// Removes files that are too many or too old, and compresses the others.
+    /// Removes files that are too many or too old, and then compresses the others. Compression is slow, and fails on a full disk.
     pub(super) fn maintain(&self, now: Timestamp) -> io::Result<()> {
         let Limits { files, days, compresses, .. } = self.limits;
         let oldest = now - SignedDuration::from_hours(24 * i64::from(days));
-        let mut kept = Vec::new();
+        let (mut kept, mut uncompressed) = (Vec::new(), Vec::new());
         for (time, path) in self.list()? {
             // A crash can leave a file beside its incomplete compressed form.
             let is_new = !kept.contains(&time);
@@ -155,10 +155,10 @@ impl OldFiles {
                 kept.push(time);
             }
             if compresses && path.extension().is_none_or(|extension| extension != &COMPRESSED[1..]) {
-                compress(&path)?;
+                uncompressed.push(path);
             }
         }
-        Ok(())
+        uncompressed.iter().try_for_each(|path| compress(path))
     }
 }
 
@@ -253,5 +253,20 @@ mod tests {
         let file = File::open(folder.path().join(compressed)).unwrap();
         io::Read::read_to_string(&mut flate2::read::GzDecoder::new(file), &mut text).unwrap();
         assert_eq!(text, "day\n");
+    }
+
+    #[test]
+    fn old_files_are_removed_even_if_newer_ones_cannot_be_compressed() {
+        let folder = tempfile::tempdir().unwrap();
+        let limits = Limits { bytes: 4, files: 1, compresses: true, ..Limits::default() };
+        let mut log = RotatingFile::open(&folder.path().join("audit.log"), limits).unwrap();
+        for day in ["01", "02", "03"] {
+            log.write([&b"day\n"[..]].into_iter(), time(&format!("2026-01-{day}T00:00:00Z"))).unwrap();
+        }
+        // A folder with this name makes the compression fail, as a full disk would.
+        let (newest, compressed) = ("audit-2026-01-03T00-00-00.000.log", "audit-2026-01-03T00-00-00.000.log.gz");
+        fs::create_dir(folder.path().join(compressed)).unwrap();
+        assert!(log.take_maintenance().unwrap().maintain(time("2026-01-04T00:00:00Z")).is_err());
+        assert_eq!(names(folder.path()), [newest, compressed, "audit.log"]);
     }
 }
