@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use plan::Cluster;
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +59,8 @@ struct Controller {
     /// Namespaces with changed pods, as keys without a name. The empty key stands for a changed Namespace object.
     changed: Queue<Key>,
     bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
+    /// The UID and the last posted message of each policy that exceeds a limit.
+    warnings: Mutex<HashMap<Key, (Option<String>, &'static str)>>,
 }
 
 pub fn start(Context { client, informers, recorder, term }: &Context) {
@@ -72,6 +75,7 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         queue: Queue::fair("network-policy"),
         changed: Queue::new("network-policy-search"),
         bytes: Mutex::default(),
+        warnings: Mutex::default(),
     });
     controller.follow();
     let searcher = Arc::clone(&controller);
@@ -134,6 +138,7 @@ impl Controller {
                 self.api.delete(&name, &DeleteParams::default()).await?;
             }
             self.reserve(&key, 0);
+            self.warnings.lock().remove(&key);
             return Ok(Next::Wait);
         };
         // A policy at the limit can take seconds. Each worker occupies at most one thread.
@@ -143,11 +148,10 @@ impl Controller {
         let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
         let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
         let old = existing.and_then(|existing| Policy::read(&existing).ok());
-        if text.len() > overflow::TEXT_BYTES_MAX {
+        let has_too_many_pods = text.len() > overflow::TEXT_BYTES_MAX;
+        if has_too_many_pods {
             overflow::cut_addresses(&mut wanted, old.as_ref()).map_err(kube::Error::SerdeError)?;
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
-            // Also without a write, because a pod that is left out does not change the ConfigMap.
-            self.warn(&policy, TOO_MANY_PODS);
         }
         let mut warning = is_cut.then_some(TOO_MANY_RULES);
         if wanted.selector.is_none() {
@@ -164,11 +168,10 @@ impl Controller {
             }
             text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
         }
+        // Also without a write, because a pod or rule that is left out does not change the ConfigMap.
+        self.set_warning(&policy, has_too_many_pods.then_some(TOO_MANY_PODS).or(warning));
         if old.as_ref() == Some(&wanted) {
             return Ok(Next::Wait);
-        }
-        if let Some(message) = warning {
-            self.warn(&policy, message);
         }
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "labels": {LABEL: ""}, "annotations": {LABEL: key.to_string()}},
@@ -177,8 +180,16 @@ impl Controller {
         Ok(Next::Wait)
     }
 
-    fn warn(&self, policy: &NetworkPolicy, message: &str) {
-        self.recorder.event(policy, Level::Warning, "PolicyTooLarge", message);
+    /// Posts the warning of a policy if it differs from that of the previous reconciliation.
+    fn set_warning(&self, policy: &NetworkPolicy, warning: Option<&'static str>) {
+        let Some(message) = warning else {
+            self.warnings.lock().remove(&Key::of(policy));
+            return;
+        };
+        let previous = self.warnings.lock().insert(Key::of(policy), (policy.uid(), message));
+        if previous != Some((policy.uid(), message)) {
+            self.recorder.event(policy, Level::Warning, "PolicyTooLarge", message);
+        }
     }
 
     /// Sets the size of a policy, and returns true if it fits into its namespace. Queues the waiting policies that now fit.

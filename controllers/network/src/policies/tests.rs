@@ -1,3 +1,5 @@
+mod events;
+
 use super::plan::{Cluster, may_depend_on};
 use super::{Controller, NAMESPACE_BYTES_MAX, config_map_name};
 use api_client::isolation::{DATA_KEY, NAMESPACE, Policy, pod_id};
@@ -38,9 +40,13 @@ fn resolve(mut spec: Value) -> (Policy, bool) {
 }
 
 fn controller(server: &Server) -> Arc<Controller> {
+    controller_with(server, Recorder::disconnected("test"))
+}
+
+fn controller_with(server: &Server, recorder: Recorder) -> Arc<Controller> {
     Arc::new(Controller {
         api: kube::Api::default_namespaced(server.client()),
-        recorder: Recorder::disconnected("test"),
+        recorder,
         policies: Informer::detached(),
         pods: Informer::detached(),
         namespaces: Informer::detached(),
@@ -48,6 +54,7 @@ fn controller(server: &Server) -> Arc<Controller> {
         queue: Queue::fair("test"),
         changed: Queue::new("test"),
         bytes: Mutex::default(),
+        warnings: Mutex::default(),
     })
 }
 
@@ -312,6 +319,15 @@ fn nodes_get_the_selector_of_a_policy_without_pods_unless_it_is_too_long() {
     }
 }
 
+/// Adds a pod with the most addresses that a node can have in a policy. They take 210 KB, and are in one pod to keep tests fast.
+fn add_full_node(controller: &Controller, node: u8) {
+    let address = |host: u16| json!({"ip": format!("fd00:1111:2222:3333:4444:5555:666{node}:{host:x}")});
+    let addresses: Value = (10_000..15_000).map(address).collect();
+    let pod = json!({"metadata": {"namespace": "a", "name": format!("p{node}")},
+        "spec": {"nodeName": format!("n{node}"), "containers": []}, "status": {"podIPs": addresses}});
+    controller.pods.apply(from_value(pod).unwrap());
+}
+
 /// Reconciles a policy. Returns its ConfigMap.
 async fn write_config_map(controller: &Arc<Controller>, server: &Server, key: Key, spec: Value) -> ConfigMap {
     let policy = json!({"metadata": {"namespace": key.namespace, "name": key.name}, "spec": spec});
@@ -346,23 +362,15 @@ async fn new_pods_wait_for_a_policy_whose_selector_does_not_fit_into_its_namespa
 async fn a_policy_with_too_many_addresses_fits_and_keeps_those_that_it_isolates() {
     let server = Server::default();
     let controller = controller(&server);
-    // The addresses of a node are in one pod to keep the test fast. They take 210 KB.
-    let add_node = |node: u8| {
-        let address = |host: u16| json!({"ip": format!("fd00:1111:2222:3333:4444:5555:666{node}:{host:x}")});
-        let addresses: Value = (10_000..15_000).map(address).collect();
-        let pod = json!({"metadata": {"namespace": "a", "name": format!("p{node}")},
-            "spec": {"nodeName": format!("n{node}"), "containers": []}, "status": {"podIPs": addresses}});
-        controller.pods.apply(from_value(pod).unwrap());
-    };
     let (key, spec) = (Key::new("a", "p"), json!({"podSelector": {}, "policyTypes": ["Ingress"]}));
     for node in 2..=5 {
-        add_node(node);
+        add_full_node(&controller, node);
     }
     let mut old = write_config_map(&controller, &server, key.clone(), spec.clone()).await;
     old.metadata.namespace = Some(NAMESPACE.to_owned());
     controller.resolved.apply(old);
 
-    add_node(1);
+    add_full_node(&controller, 1);
     let written = write_config_map(&controller, &server, key, spec).await;
     assert!(written.data.as_ref().unwrap()[DATA_KEY].len() <= 1 << 20);
     let policy = Policy::read(&written).unwrap();
