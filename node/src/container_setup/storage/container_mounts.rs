@@ -66,12 +66,13 @@ pub(crate) async fn mounts(
             mounted.map_err(|error| failed(error.step, &error))?;
             host = target;
         }
+        let host_path = host.to_string_lossy().into_owned();
         if content == Content::Generated {
-            generated.insert(absolute(&mount.mount_path));
+            generated.insert(host_path.clone());
         }
         list.push(Mount {
             container_path: absolute(&mount.mount_path),
-            host_path: host.to_string_lossy().into_owned(),
+            host_path,
             readonly: mount.read_only == Some(true) || is_read_only,
             recursive_read_only: wants_recursive_read_only(mount),
             image,
@@ -202,6 +203,20 @@ mod tests {
         );
         mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
         assert_eq!(["a/b", "d", "a/b/c", "f"].map(|path| folder.join(path).is_dir()), [true, true, false, false]);
+    }
+
+    #[tokio::test]
+    async fn a_volume_at_the_path_of_a_config_map_gets_no_mount_points() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = volume_folder(root.path(), "u1", "empty-dir", "e");
+        fs::create_dir_all(&folder).unwrap();
+        let pod = pod(
+            json!([{"name": "cm", "configMap": {"name": "x"}}, {"name": "e", "emptyDir": {}}]),
+            json!([{"name": "cm", "mountPath": "/app"}, {"name": "e", "mountPath": "app"},
+                {"name": "e", "mountPath": "/app/a"}]),
+        );
+        mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await.unwrap();
+        assert!(!folder.join("a").exists());
     }
 
     #[tokio::test]

@@ -8,7 +8,8 @@ use std::io;
 use std::path::Path;
 use tokio_util::sync::CancellationToken;
 
-/// `generated` has the paths of such volumes in the container. The runtime reports a mount point that cannot be created.
+/// `generated` has the host paths of such volumes. A path in the container does not identify a volume: one can be mounted at `/a`,
+/// and another at `a`. The runtime reports a mount point that cannot be created.
 ///
 /// # Errors
 /// `abandoned` is cancelled.
@@ -24,7 +25,7 @@ pub(super) fn create_mount_points(
         fail_if_abandoned(abandoned)?;
         let path = Path::new(&mount.container_path);
         while above.pop_if(|outer| !path.starts_with(&outer.container_path)).is_some() {}
-        if let Some(outer) = above.last().filter(|outer| generated.contains(&outer.container_path))
+        if let Some(outer) = above.last().filter(|outer| generated.contains(&outer.host_path))
             && let Ok(inside) = path.strip_prefix(&outer.container_path)
             // A file can only be mounted on a file of the volume.
             && !Path::new(&mount.host_path).metadata().is_ok_and(|found| !found.is_dir())
@@ -52,7 +53,7 @@ mod tests {
             host_path: volume.path().to_string_lossy().into_owned(),
             ..Mount::default()
         });
-        let (pod_folder, generated) = (volume.path().join("removed"), BTreeSet::from(["/app".to_owned()]));
+        let (pod_folder, generated) = (volume.path().join("removed"), BTreeSet::from([mounts[0].host_path.clone()]));
         let outcome = create_mount_points(&pod_folder, mounts.into(), &generated, &abandoned);
         assert!(!pod_folder.exists() && !volume.path().join("a").exists());
         assert!(outcome.is_err());
