@@ -25,6 +25,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const WORKERS: usize = 2;
 /// Time in which changes of pods are collected for one write.
@@ -37,6 +38,8 @@ const NAMESPACE_BYTES_MAX: usize = 32_000_000;
 const EXCESS_SELECTOR_BYTES_MAX: usize = 1000;
 /// Added to these sizes for each label, expression and value of a pod selector, because every node keeps it in decoded form.
 const SELECTOR_PART_BYTES: usize = 100;
+/// Time after which a reconciliation posts an unchanged warning again. Events expire after an hour, and the recorder can drop them.
+const WARNING_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 // The messages of the event `PolicyTooLarge`.
 const TOO_MANY_RULES: &str = "The policy has too many rules, peers or named ports; the last ones allow no connections";
@@ -59,8 +62,14 @@ struct Controller {
     /// Namespaces with changed pods, as keys without a name. The empty key stands for a changed Namespace object.
     changed: Queue<Key>,
     bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
-    /// The UID and the last posted message of each policy that exceeds a limit.
-    warnings: Mutex<HashMap<Key, (Option<String>, &'static str)>>,
+    /// The last posted warning of each policy that exceeds a limit.
+    warnings: Mutex<HashMap<Key, Warning>>,
+}
+
+struct Warning {
+    policy_uid: Option<String>,
+    message: &'static str,
+    posted: Instant,
 }
 
 pub fn start(Context { client, informers, recorder, term }: &Context) {
@@ -180,14 +189,19 @@ impl Controller {
         Ok(Next::Wait)
     }
 
-    /// Posts the warning of a policy if it differs from that of the previous reconciliation.
+    /// Posts the warning of a policy, unless it is unchanged and was posted within [`WARNING_PERIOD`].
     fn set_warning(&self, policy: &NetworkPolicy, warning: Option<&'static str>) {
+        let (key, policy_uid) = (Key::of(policy), policy.uid());
+        let mut warnings = self.warnings.lock();
         let Some(message) = warning else {
-            self.warnings.lock().remove(&Key::of(policy));
+            warnings.remove(&key);
             return;
         };
-        let previous = self.warnings.lock().insert(Key::of(policy), (policy.uid(), message));
-        if previous != Some((policy.uid(), message)) {
+        let is_posted = warnings.get(&key).is_some_and(|last| {
+            last.policy_uid == policy_uid && last.message == message && last.posted.elapsed() < WARNING_PERIOD
+        });
+        if !is_posted {
+            warnings.insert(key, Warning { policy_uid, message, posted: Instant::now() });
             self.recorder.event(policy, Level::Warning, "PolicyTooLarge", message);
         }
     }

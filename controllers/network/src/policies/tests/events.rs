@@ -3,6 +3,7 @@
 use super::{add_full_node, controller_with, write_config_map};
 use crate::policies::{
     Controller, LONG_SELECTOR, NAMESPACE_BLOCKED, NAMESPACE_BYTES_MAX, NAMESPACE_FULL, TOO_MANY_PODS, TOO_MANY_RULES,
+    WARNING_PERIOD,
 };
 use api_client::testing::Server;
 use api_client::{Key, Recorder};
@@ -74,6 +75,17 @@ async fn a_policy_with_too_many_pods_gets_no_second_event_for_its_rules() {
     }
     assert_eq!(fixture.reconcile(&spec(1, 1)).await, [TOO_MANY_PODS]);
     assert!(fixture.reconcile(&spec(1, 1)).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unchanged_warning_is_repeated_before_its_event_expires() {
+    let fixture = Fixture::new();
+    for _ in 0..2 {
+        assert_eq!(fixture.reconcile(&spec(1, 600)).await, [TOO_MANY_RULES]);
+        tokio::time::advance(WARNING_PERIOD / 2).await;
+        assert!(fixture.reconcile(&spec(1, 600)).await.is_empty());
+        tokio::time::advance(WARNING_PERIOD / 2).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
