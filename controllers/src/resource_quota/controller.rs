@@ -25,7 +25,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 const NAME: &str = "resourcequota-controller";
-/// Quotas recomputed at a time (kube-controller-manager: 5).
+/// Quotas recomputed at a time (kube-controller-manager: 5). Each is of another namespace.
 const WORKERS: usize = 5;
 /// Time after which a quota is recomputed without a reason (kube-controller-manager: 5 min).
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
@@ -98,7 +98,7 @@ pub(super) struct Kinds {
 
 impl Controller {
     pub(super) fn new(client: Client, informers: Arc<Informers>, term: Supervisor) -> Self {
-        let queue = Queue::new("resource-quota");
+        let queue = Queue::fair("resource-quota");
         // The informer of pods calls the controller directly.
         let watched = Mutex::new(HashMap::from([("pods".to_owned(), None)]));
         Self {

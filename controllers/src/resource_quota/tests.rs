@@ -158,3 +158,13 @@ fn the_end_of_a_resize_is_recounted() {
     assert!(plan::is_recounted(&pod(2, &["Ready", "PodResizeInProgress"]), &resized));
     assert!(!plan::is_recounted(&pod(1, &[]), &pod(1, &["Ready"])));
 }
+
+#[tokio::test]
+async fn the_quotas_of_a_namespace_occupy_one_worker() {
+    let controller = controller(&Server::default()).await;
+    for (namespace, name) in [("a", "1"), ("a", "2"), ("b", "1")] {
+        controller.queue.add(Key::new(namespace, name));
+    }
+    assert_eq!(controller.queue.next().await, Key::new("a", "1"));
+    assert_eq!(controller.queue.next().await, Key::new("b", "1"));
+}
