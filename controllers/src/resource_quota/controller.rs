@@ -4,6 +4,7 @@ use super::plan::{self, Counting};
 use crate::discover::{self, Kind};
 use crate::informers::{MetadataInformer, on_metadata};
 use crate::objects::name;
+use crate::search::Search;
 use crate::{Context, Informers};
 use api_client::lists;
 use api_client::worker::{self, Next};
@@ -82,6 +83,7 @@ pub(super) struct Controller {
     informers: Arc<Informers>,
     term: Supervisor,
     pub(super) queue: Queue<Key>,
+    search: Arc<Search<ResourceQuota>>,
     pub(super) kinds: tokio::sync::Mutex<Kinds>,
     /// Kinds whose deletions are watched, as `deployments.apps`, with their informer if it can end.
     watched: Mutex<HashMap<String, Option<Weak<MetadataInformer>>>>,
@@ -99,6 +101,7 @@ pub(super) struct Kinds {
 impl Controller {
     pub(super) fn new(client: Client, informers: Arc<Informers>, term: Supervisor) -> Self {
         let queue = Queue::fair("resource-quota");
+        let search = Search::delayed(&informers.quotas, &queue, &term, COLLECT_FOR);
         // The informer of pods calls the controller directly.
         let watched = Mutex::new(HashMap::from([("pods".to_owned(), None)]));
         Self {
@@ -106,6 +109,7 @@ impl Controller {
             informers,
             term,
             queue,
+            search,
             kinds: tokio::sync::Mutex::default(),
             watched,
             are_kinds_old: AtomicBool::new(false),
@@ -117,19 +121,18 @@ impl Controller {
         self.are_kinds_old.store(true, Ordering::SeqCst);
         let (resource, group) = name.split_once('.').unwrap_or_default();
         for quota in self.informers.quotas.index().list() {
-            if plan::counting(&quota, GroupResource { group, resource }) != Counting::Nothing {
+            if plan::may_count(&quota, GroupResource { group, resource }) {
                 self.queue.add_after(Key::of(quota.as_ref()), DEFINITION_DELAY);
             }
         }
     }
 
     /// Queues the quotas that count an object.
-    fn recount(&self, resource: GroupResource<'_>, meta: &ObjectMeta) {
-        for quota in self.informers.quotas.index().in_namespace(meta.namespace.as_deref().unwrap_or_default()) {
-            if plan::counting(&quota, resource) != Counting::Nothing {
-                self.queue.add_after(Key::of(quota.as_ref()), COLLECT_FOR);
-            }
-        }
+    pub(super) fn recount(&self, resource: GroupResource<'_>, meta: &ObjectMeta) {
+        let (group, plural) = (resource.group.to_owned(), resource.resource.to_owned());
+        let counts =
+            move |quota: &ResourceQuota| plan::may_count(quota, GroupResource { group: &group, resource: &plural });
+        self.search.queue(meta.namespace.as_deref().unwrap_or_default(), counts);
     }
 
     /// Recomputes the usage of a quota. The quota is read before the objects, and written only if it has not changed: so no

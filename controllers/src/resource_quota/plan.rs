@@ -10,6 +10,9 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+/// Limits of one quota that a handler of an informer reads. A quota with more is recounted for changes of every watched kind.
+const COMPARED_LIMITS_MAX: usize = 100;
+
 /// The method of counting the objects of a kind for a quota.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Counting {
@@ -26,8 +29,17 @@ pub(super) fn hard(quota: &ResourceQuota) -> BTreeMap<String, Text> {
     quota.spec.as_ref().and_then(|spec| spec.hard.clone()).unwrap_or_default()
 }
 
+fn limit_names(quota: &ResourceQuota) -> impl Iterator<Item = &str> {
+    quota.spec.iter().filter_map(|spec| spec.hard.as_ref()).flat_map(BTreeMap::keys).map(String::as_str)
+}
+
+/// False if the quota certainly does not count the kind. Reads only a part of a large quota.
+pub(super) fn may_count(quota: &ResourceQuota, resource: GroupResource<'_>) -> bool {
+    limit_names(quota).enumerate().any(|(at, name)| at >= COMPARED_LIMITS_MAX || quota::is_limited(resource, name))
+}
+
 pub(super) fn counting(quota: &ResourceQuota, resource: GroupResource<'_>) -> Counting {
-    let limits: Vec<String> = hard(quota).into_keys().filter(|name| quota::is_limited(resource, name)).collect();
+    let limits: Vec<&str> = limit_names(quota).filter(|name| quota::is_limited(resource, name)).collect();
     let has_scopes = quota.spec.as_ref().is_some_and(|spec| spec.scopes.is_some() || spec.scope_selector.is_some());
     if limits.is_empty() {
         Counting::Nothing

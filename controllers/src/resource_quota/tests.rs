@@ -168,3 +168,32 @@ async fn the_quotas_of_a_namespace_occupy_one_worker() {
     assert_eq!(controller.queue.next().await, Key::new("a", "1"));
     assert_eq!(controller.queue.next().await, Key::new("b", "1"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_leaves_the_search_of_many_quotas_to_a_task() {
+    let context = testing::context(&Server::default().client());
+    let controller = Controller::new(context.client, Arc::clone(&context.informers), context.supervisor);
+    let add = |name: &str| {
+        let quota = json!({"metadata": {"namespace": "a", "name": name}, "spec": {"hard": {"pods": "1"}}});
+        context.informers.quotas.apply(testing::typed(quota));
+    };
+    for number in 0..300 {
+        add(&format!("q{number}"));
+    }
+    controller.recount(GroupResource { group: "", resource: "pods" }, &testing::typed(json!({"namespace": "a"})));
+    // Only a search that runs after the handler finds this quota, whose name is the first.
+    add("late");
+    assert_eq!(controller.queue.next().await, Key::new("a", "late"));
+}
+
+#[test]
+fn a_handler_reads_only_a_part_of_a_large_quota() {
+    let may_count = |limits: usize, resource: &str| {
+        let hard = (0..limits).map(|number| (format!("requests.example.com/{number}"), json!("1"))).collect();
+        let quota: ResourceQuota = testing::typed(quota(Value::Object(hard), json!({})));
+        plan::may_count(&quota, GroupResource { group: "", resource })
+    };
+    assert!(may_count(1, "pods"));
+    assert!(!may_count(100, "services"));
+    assert!(may_count(101, "services"));
+}
