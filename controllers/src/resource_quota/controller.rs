@@ -26,7 +26,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 const NAME: &str = "resourcequota-controller";
-/// Quotas recomputed at a time (kube-controller-manager: 5). Each is of another namespace.
+/// Quotas recomputed at a time (kube-controller-manager: 5), at most one per namespace.
 const WORKERS: usize = 5;
 /// Time after which a quota is recomputed without a reason (kube-controller-manager: 5 min).
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
@@ -127,7 +127,7 @@ impl Controller {
         }
     }
 
-    /// Queues the quotas that count an object.
+    /// Queues the quotas that count an object, and possibly others of its namespace.
     pub(super) fn recount(&self, resource: GroupResource<'_>, meta: &ObjectMeta) {
         let (group, plural) = (resource.group.to_owned(), resource.resource.to_owned());
         let counts =
