@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 /// Different patterns in one schema; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
-/// Limit for the sum of [`GoRegex::cost`] over the different patterns of a new schema. Patterns beyond it are invalid.
+/// Limit for the sum of [`GoRegex::charge`] over the different patterns of a new schema. Patterns beyond it are invalid.
 /// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
 const COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
@@ -56,8 +56,7 @@ impl Patterns {
             return Err(format!("the schema has more than {PATTERNS_MAX} different patterns"));
         }
         if let Some(left) = &mut self.cost_left {
-            *left =
-                left.checked_sub(GoRegex::cost(text)).ok_or("the patterns of the schema take too long to compile")?;
+            GoRegex::charge(text, left).ok_or("the patterns of the schema take too long to compile")?;
         }
         Ok(())
     }
@@ -82,6 +81,14 @@ impl Pattern {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_that_is_rejected_after_its_translation_has_paid_for_it() {
+        let mut patterns = Patterns::of_new_schema();
+        // Only the translation shows that this pattern is too costly.
+        assert!(patterns.admit(&format!("(?i){}", r"\p{Any}".repeat(100))).is_err());
+        assert!(patterns.cost_left < Some(COST_MAX));
+    }
 
     #[test]
     fn a_new_schema_may_have_the_maximum_number_of_usual_patterns() {

@@ -78,9 +78,13 @@ impl Compiled {
         Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape: translation.shape })
     }
 
-    /// The part of the cost of [`Self::new`] that its memory limit does not bound.
-    pub(crate) fn cost(pattern: &str) -> usize {
-        parsing_cost(pattern).saturating_add(folding_cost(pattern))
+    /// Subtracts from `left` the part of the cost of [`Self::new`] that its memory limit does not bound. Returns `None` if too little
+    /// is left.
+    pub(crate) fn charge(pattern: &str, left: &mut usize) -> Option<()> {
+        *left = left.checked_sub(parsing_cost(pattern))?;
+        // This cost is known only after a translation, for which the first charge has paid.
+        *left = left.checked_sub(folding_cost(pattern))?;
+        Some(())
     }
 
     /// The work of a search in a text of this length, as a number of bytes to read.
