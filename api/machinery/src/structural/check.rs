@@ -36,8 +36,12 @@ const STRUCTURAL: [(&str, &str); 13] = [
 
 /// Validates the `openAPIV3Schema` at `path`.
 pub fn check(schema: &Value, path: &Path) -> ErrorList {
-    let mut patterns = Patterns::of_new_schema();
-    let root = Node::compile(schema, true, &mut patterns);
+    check_within(schema, path, &mut Patterns::of_new_schemas())
+}
+
+/// As [`check`], for one of several schemas of a definition. A pattern that they have in common is charged and compiled once.
+pub fn check_within(schema: &Value, path: &Path, patterns: &mut Patterns) -> ErrorList {
+    let root = Node::compile(schema, true, patterns);
     let mut checker = Checker { errors: ErrorList::new(), patterns, nodes: 0, steps: 0, budget: rules::budget() };
     checker.root(schema, path);
     checker.node(
@@ -58,9 +62,9 @@ pub fn check(schema: &Value, path: &Path) -> ErrorList {
     checker.errors
 }
 
-struct Checker {
+struct Checker<'p> {
     errors: ErrorList,
-    patterns: Patterns,
+    patterns: &'p mut Patterns,
     nodes: usize,
     /// Limits of the validation of all defaults together.
     steps: usize,
@@ -82,7 +86,7 @@ struct Place<'a> {
     count_max: Option<u64>,
 }
 
-impl Checker {
+impl Checker<'_> {
     fn forbid(&mut self, path: &Path, detail: impl Into<String>) {
         self.errors.push(Error::forbidden(path, detail));
     }

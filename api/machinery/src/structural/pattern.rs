@@ -5,19 +5,20 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Different patterns in one schema; further ones are invalid.
+/// Different patterns in one [`Patterns`]; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
-/// Limit for the sum of [`GoRegex::charge`] over the different patterns of a new schema. Patterns beyond it are invalid.
+/// Limit for the sum of [`GoRegex::charge`] over the different patterns of new schemas. Patterns beyond it are invalid.
 /// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
 const COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
 const BYTES_MAX: usize = 2 << 20;
-/// Patterns of one schema that may need more, such as `\p{L}{1,256}`, and the memory of each.
+/// Patterns in one [`Patterns`] that may need more, such as `\p{L}{1,256}`, and the memory of each.
 const LARGE_PATTERNS_MAX: usize = 8;
 const LARGE_BYTES_MAX: usize = 32 << 20;
 
+/// Patterns that share the limits: those of one stored schema, or of all schemas that one write of a definition adds or changes.
 #[derive(Default)]
-pub(super) struct Patterns {
+pub struct Patterns {
     all: HashMap<String, Arc<Pattern>>,
     large: Arc<AtomicUsize>,
     /// `None` for a stored schema, which must stay usable whatever its patterns cost.
@@ -28,12 +29,12 @@ pub(super) struct Patterns {
 pub(super) struct Pattern {
     pub(super) text: String,
     compiled: OnceLock<Result<GoRegex, String>>,
-    /// The number of large patterns in the schema.
+    /// The number of large patterns in its [`Patterns`].
     large: Arc<AtomicUsize>,
 }
 
 impl Patterns {
-    pub(super) fn of_new_schema() -> Self {
+    pub fn of_new_schemas() -> Self {
         Self { cost_left: Some(COST_MAX), ..Self::default() }
     }
 
@@ -50,13 +51,13 @@ impl Patterns {
         pattern
     }
 
-    /// Counts a further pattern against the limits of the schema.
+    /// Counts a further pattern against the limits.
     fn admit(&mut self, text: &str) -> Result<(), String> {
         if self.all.len() >= PATTERNS_MAX {
-            return Err(format!("the schema has more than {PATTERNS_MAX} different patterns"));
+            return Err(format!("the definition has more than {PATTERNS_MAX} different patterns"));
         }
         if let Some(left) = &mut self.cost_left {
-            GoRegex::charge(text, left).ok_or("the patterns of the schema take too long to compile")?;
+            GoRegex::charge(text, left).ok_or("the patterns of the definition take too long to compile")?;
         }
         Ok(())
     }
@@ -84,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_pattern_that_is_rejected_after_its_translation_has_paid_for_it() {
-        let mut patterns = Patterns::of_new_schema();
+        let mut patterns = Patterns::of_new_schemas();
         // Only the translation shows that this pattern is too costly.
         assert!(patterns.admit(&format!("(?i){}", r"\p{Any}".repeat(100))).is_err());
         assert!(patterns.cost_left < Some(COST_MAX));
@@ -97,7 +98,7 @@ mod tests {
             r"^(?i)(abort|warn|[a-z]\w{0,252})?$",
             r"^[\p{L}\p{Z}\p{N}_.:/=+@-]{1,256}$",
         ] {
-            let mut patterns = Patterns::of_new_schema();
+            let mut patterns = Patterns::of_new_schemas();
             for index in 0..PATTERNS_MAX {
                 // Only a rejected pattern has a result before its first use.
                 assert!(patterns.get(&format!("{usual}|{index}")).compiled.get().is_none(), "{usual} {index}");

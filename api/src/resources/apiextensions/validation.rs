@@ -150,6 +150,8 @@ fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     ];
     let parts =
         parts.map(|(field, internal)| (field, all.iter().all(|one| one[field] == all[0][field]).then_some(internal)));
+    // Stored schemas are not checked again, so a definition above the limits for patterns can still be updated.
+    let mut patterns = structural::Patterns::of_new_schemas();
     for (index, version) in all.iter().enumerate() {
         let at = list_path.index(index);
         let [schema_path, subresources_path, columns_path, fields_path] =
@@ -164,7 +166,7 @@ fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
             .chain(&all[..index])
             .all(|checked| checked["schema"] != version["schema"])
         {
-            errors.append(structural::check(schema, &schema_path));
+            errors.append(structural::check_within(schema, &schema_path, &mut patterns));
         }
         for keyword in NOT_WITH_STATUS
             .into_iter()
@@ -345,6 +347,35 @@ mod tests {
     use super::*;
     use crate::resources::testing::{merged, messages};
     use serde_json::json;
+
+    /// One version per prefix, all with different schemas. The four patterns of each cost a little more than half of the limit.
+    fn costly_spec(prefixes: &[&str]) -> Value {
+        // This character is charged like a large class, but compiles quickly.
+        let costly = r"\x{100}".repeat(64);
+        let mut all = Vec::new();
+        for (index, prefix) in prefixes.iter().enumerate() {
+            let field = |number: usize| json!({"type": "string", "pattern": format!("(?i){prefix}{number}|{costly}")});
+            let fields: Value = (0..4).map(|number| (format!("f{index}{number}"), field(number))).collect();
+            let schema = json!({"openAPIV3Schema": {"type": "object", "properties": fields}});
+            all.push(json!({"name": format!("v{index}"), "storage": index == 0, "schema": schema}));
+        }
+        json!({"versions": all})
+    }
+
+    #[test]
+    fn the_new_schemas_of_a_definition_share_the_limits_for_patterns() {
+        let errors = |new: &[&str], old: &[&str]| {
+            let mut errors = ErrorList::new();
+            versions(&costly_spec(new), &costly_spec(old), &Path::root("spec"), &mut errors);
+            errors.aggregate().unwrap_or_default()
+        };
+        assert!(errors(&["a", "b"], &[]).contains("take too long to compile"));
+        // Equal patterns count once.
+        assert_eq!(errors(&["a", "a"], &[]), "");
+        // A stored definition above the limit can be written again, also with a changed schema.
+        assert_eq!(errors(&["a", "b"], &["a", "b"]), "");
+        assert_eq!(errors(&["a", "b", "d"], &["a", "b", "c"]), "");
+    }
 
     #[test]
     fn an_update_needs_an_approval_only_if_it_changes_the_annotation() {

@@ -13,7 +13,7 @@ use std::collections::HashSet;
 /// Maximum length of the names and defaults of all keys of a list. Server-side apply repeats them in the identity of each item.
 const KEYS_BYTES_MAX: usize = 512;
 
-impl Checker {
+impl Checker<'_> {
     pub(super) fn lists_and_maps(&mut self, schema: &Value, path: &Path) {
         for (keyword, of, supported) in
             [(MAP_TYPE, "object", &["atomic", "granular"][..]), (LIST_TYPE, "array", &["atomic", "set", "map"])]
