@@ -4,7 +4,7 @@
 //! second time, and so do the policies and webhooks that ask for it. The plugins only check the changes of that second call.
 //! After validation the write passes validating policies and then validating webhooks.
 //!
-//! While none is configured, [`Request::new`] returns `None` and a write does no further work here.
+//! If none is configured or the write is exempt, [`Request::new`] returns `None` and the write does no further work here.
 
 mod activation;
 mod config;
@@ -20,7 +20,6 @@ mod validating_policy;
 mod view;
 mod webhook;
 
-use super::network_controller;
 use crate::registry::metadata::dedup_owners;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Part, Registry};
@@ -45,7 +44,7 @@ const CONNECT_WAIT_MAX: Duration = Duration::from_secs(30);
 /// # Errors
 /// The error of the first webhook or policy that rejects the request.
 pub(crate) async fn admit_body(registry: &Registry, kind: &Kind, cx: &Cx<'_>, body: &mut Value) -> Result<(), Status> {
-    let Some(request) = Request::new(registry, kind, cx, Operation::Create) else { return Ok(()) };
+    let Some(request) = Request::new(registry, kind, cx, Operation::Create, body) else { return Ok(()) };
     request.admit(body).await
 }
 
@@ -55,7 +54,7 @@ pub(crate) async fn admit_body(registry: &Registry, kind: &Kind, cx: &Cx<'_>, bo
 /// # Errors
 /// The error of the first webhook or policy that rejects the request.
 pub(crate) async fn connect(registry: &Registry, kind: &Kind, cx: &Cx<'_>, options: Value) -> Result<(), Status> {
-    let Some(request) = Request::new(registry, kind, cx, Operation::Connect) else { return Ok(()) };
+    let Some(request) = Request::new(registry, kind, cx, Operation::Connect, &options) else { return Ok(()) };
     // These requests take no seats, so one user could fill the queue of a webhook.
     let turn = registry.dynamic_admission().connections.take(cx.user, CONNECT_WAIT_MAX).await;
     let _turn = turn.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
@@ -74,7 +73,9 @@ pub(crate) async fn delete(
     old: &Value,
     options: &DeleteOptions,
 ) -> Result<(), Status> {
-    let Some(request) = Request::new(registry, kind, cx, Operation::Delete(old, options)) else { return Ok(()) };
+    let Some(request) = Request::new(registry, kind, cx, Operation::Delete(old, options), &Value::Null) else {
+        return Ok(());
+    };
     request.admit(&mut Value::Null).await
 }
 
@@ -88,9 +89,6 @@ impl Request<'_> {
     /// Runs the mutating policies and webhooks. The object of a deletion is null.
     pub(crate) fn mutate<'f>(&'f self, object: &'f mut Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
-            if network_controller::is_exempt(self.kind, self.cx, self.name(object)) {
-                return Ok(());
-            }
             if self.has_implicit_status() {
                 child(object, "status");
             }
@@ -122,9 +120,6 @@ impl Request<'_> {
     /// Runs the validating policies, and then all validating webhooks at once.
     pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
-            if network_controller::is_exempt(self.kind, self.cx, self.name(object)) {
-                return Ok(());
-            }
             let mut outcome = Ok(());
             for policy in &self.config.validating_policies {
                 // Later policies still add their warnings and audit annotations.

@@ -40,7 +40,7 @@ impl Call<'_> {
         let cx = self.registry_cx(options.dry_run);
         admission::check_token(self.registry(), &cx, name, &request).await?;
         admission::check_namespace(self.registry(), self.kind, &cx, name).await?;
-        let dynamic = Request::new(self.registry(), self.kind, &cx, Operation::Create);
+        let dynamic = Request::new(self.registry(), self.kind, &cx, Operation::Create, &request);
         if let Some(dynamic) = &dynamic {
             // kube-apiserver sets these fields before mutating admission, and the others before validating admission.
             value::set(&mut request, &["metadata", "namespace"], namespace);

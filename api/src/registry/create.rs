@@ -88,14 +88,14 @@ impl Registry {
         set_scope(kind, cx.namespace, object)?;
         metadata::fill_for_create(object, cx.now);
         let defaults = self.set_defaults(cx, kind, object)?;
-        let is_shown = cx.dry_run || Request::new(self, kind, cx, Operation::Create).is_some();
+        let is_shown = cx.dry_run || Request::new(self, kind, cx, Operation::Create, object).is_some();
         let mut owners = if is_shown { None } else { kind.first_owners(cx, object) };
         if owners.is_none() {
             kind.record(cx, Part::Main, None, object);
         }
         let mut memory = admission::create(self, kind, cx, object).await?;
         memory.extend(Some(defaults).filter(Reserved::is_counted));
-        if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+        if let Some(request) = Request::new(self, kind, cx, Operation::Create, object) {
             show_owners(object, owners.take().as_deref());
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
             metadata::clear_for_create(object);
@@ -177,7 +177,7 @@ impl Registry {
         kind.strategy.canonicalize(object);
         meta::set_gvk(object, &kind.api_version, &kind.info.kind);
         let admitted = admission::check(self, kind, cx, object, None).await?;
-        if let Some(request) = Request::new(self, kind, cx, Operation::Create) {
+        if let Some(request) = Request::new(self, kind, cx, Operation::Create, object) {
             show_owners(object, owners);
             request.validate(object).await?;
         }

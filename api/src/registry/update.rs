@@ -194,7 +194,7 @@ impl Registry {
         if part != Part::Exact {
             admission::update(self, kind, cx, part, &mut new, old).await?;
         }
-        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
+        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part), &new) {
             // An exact update skips validation, so changes are made to a copy and checked separately.
             let mut copy = (part == Part::Exact).then(|| new.clone());
             request.mutate(copy.as_mut().unwrap_or(&mut new)).await?;
@@ -278,7 +278,7 @@ impl Registry {
         // Unlike other exact updates, `finalize` stores all metadata that the client sends.
         let is_checked = part != Part::Exact || cx.subresource == Some("finalize");
         let admitted = if is_checked { admission::check(self, kind, cx, new, Some(old)).await? } else { Vec::new() };
-        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part)) {
+        if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part), new) {
             request.validate(new).await?;
         }
         if !is_released(kind, new, old) {

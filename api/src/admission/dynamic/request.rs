@@ -2,6 +2,7 @@
 
 use super::GROUP;
 use super::config::Config;
+use crate::admission::network_controller;
 use crate::http::RequestContext;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
@@ -46,17 +47,19 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// `None` if no webhook or policy can apply.
+    /// `None` if no webhook or policy can apply. The object of a deletion is null.
     pub(crate) fn new(
         registry: &'a Registry,
         kind: &'a Kind,
         cx: &'a Cx<'a>,
         operation: Operation<'a>,
+        object: &Value,
     ) -> Option<Self> {
         let config = registry.dynamic_admission().config()?;
         let http = cx.request.filter(|_| !is_exempt(kind))?;
         let requested = http.kind(registry).map_or(kind, Arc::as_ref);
-        Some(Self { registry, config, cx, http, kind, requested, operation, unmutated_bytes: OnceLock::new() })
+        let request = Self { registry, config, cx, http, kind, requested, operation, unmutated_bytes: OnceLock::new() };
+        if network_controller::is_exempt(kind, cx, request.name(object)) { None } else { Some(request) }
     }
 
     pub(super) fn served(&self) -> &'a Kinds {

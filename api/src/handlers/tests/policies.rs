@@ -2,7 +2,8 @@
 
 use super::webhooks::{ADMISSION, DEPLOYMENTS, PODS, rules, with};
 use super::*;
-use crate::admission::dynamic::Dynamic;
+use crate::admission::dynamic::{self, Dynamic};
+use crate::registry::Cx;
 use api_machinery::codec::{self, Format};
 use std::time::Duration;
 
@@ -393,6 +394,25 @@ async fn a_policy_for_config_maps_does_not_block_resolved_network_policies() {
     let path = format!("{RESOLVED}/m");
     server.patch(&path, "merge-patch", &json!({"data": {"k": "new"}})).await.expect(200);
     server.delete(&path).await.expect(200);
+}
+
+#[tokio::test]
+async fn resolved_network_policies_are_not_prepared_for_webhooks_and_policies() {
+    const CONTROLLER: &str = "system:raftsman-network-controller";
+    let server = Server::start().await;
+    server.require("configmaps", "false").await;
+    let registry = server.handlers.registry();
+    let kind = registry.kinds().stored("", "configmaps").unwrap();
+    for (user, namespace, is_prepared) in
+        [(CONTROLLER, "kube-node-lease", false), (CONTROLLER, "default", true), ("other", "kube-node-lease", true)]
+    {
+        let uri: ::http::Uri = format!("/api/v1/namespaces/{namespace}/configmaps").parse().unwrap();
+        let info = RequestInfo::new(&Method::POST, &uri).unwrap();
+        let context = RequestContext::new(info, Arc::new(UserInfo::new(user, Vec::<String>::new())));
+        let cx = Cx { request: Some(&context), ..bootstrap::own_write(&context.user, namespace) };
+        let request = dynamic::Request::new(registry, kind, &cx, dynamic::Operation::Create, &map("m"));
+        assert_eq!(request.is_some(), is_prepared, "{user} in {namespace}");
+    }
 }
 
 #[tokio::test]
