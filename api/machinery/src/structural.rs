@@ -21,14 +21,14 @@ use crate::field::Path;
 use crate::schema::ListKind;
 use crate::value::{Key, items_at, str_or_empty};
 use constraint::Constraint;
+use pattern::Patterns;
 use rules::Rules;
 use serde_json::Value;
 use std::collections::HashMap;
 
-pub use check::{check, check_within};
+pub use check::{Limits, check, check_within};
 pub use definitions::{OBJECT_META, schema};
 pub use format::add_unrecognized_formats;
-pub use pattern::Patterns;
 pub use validate::Scope;
 
 pub const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";

@@ -34,15 +34,31 @@ const STRUCTURAL: [(&str, &str); 13] = [
     (VALIDATIONS, "empty"),
 ];
 
-/// Validates the `openAPIV3Schema` at `path`.
-pub fn check(schema: &Value, path: &Path) -> ErrorList {
-    check_within(schema, path, &mut Patterns::of_new_schemas())
+/// Limits the work of checking all schemas that one write of a definition adds or changes.
+pub struct Limits {
+    /// A pattern that several schemas have in common is charged and compiled once.
+    patterns: Patterns,
+    /// The steps that the validation of defaults has taken. All defaults together have the limits of one object.
+    steps: usize,
+    /// The budget for the rules that apply to defaults.
+    budget: Budget,
 }
 
-/// As [`check`], for one of several schemas of a definition. A pattern that they have in common is charged and compiled once.
-pub fn check_within(schema: &Value, path: &Path, patterns: &mut Patterns) -> ErrorList {
-    let root = Node::compile(schema, true, patterns);
-    let mut checker = Checker { errors: ErrorList::new(), patterns, nodes: 0, steps: 0, budget: rules::budget() };
+impl Default for Limits {
+    fn default() -> Self {
+        Self { patterns: Patterns::of_new_schemas(), steps: 0, budget: rules::budget() }
+    }
+}
+
+/// Validates the `openAPIV3Schema` at `path`.
+pub fn check(schema: &Value, path: &Path) -> ErrorList {
+    check_within(schema, path, &mut Limits::default())
+}
+
+/// As [`check`], for one of several schemas of a definition.
+pub fn check_within(schema: &Value, path: &Path, limits: &mut Limits) -> ErrorList {
+    let root = Node::compile(schema, true, &mut limits.patterns);
+    let mut checker = Checker { errors: ErrorList::new(), limits, nodes: 0 };
     checker.root(schema, path);
     checker.node(
         schema,
@@ -62,13 +78,10 @@ pub fn check_within(schema: &Value, path: &Path, patterns: &mut Patterns) -> Err
     checker.errors
 }
 
-struct Checker<'p> {
+struct Checker<'l> {
     errors: ErrorList,
-    patterns: &'p mut Patterns,
+    limits: &'l mut Limits,
     nodes: usize,
-    /// Limits of the validation of all defaults together.
-    steps: usize,
-    budget: Budget,
 }
 
 /// The surroundings of a node.
@@ -197,7 +210,7 @@ impl Checker<'_> {
             self.errors.push(Error::invalid(&path.child(PRESERVE_UNKNOWN_FIELDS), false, "must be true or undefined"));
         }
         if let Some(text) = schema["pattern"].as_str()
-            && let Err(error) = self.patterns.get(text).regex()
+            && let Err(error) = self.limits.patterns.get(text).regex()
         {
             let detail = format!("must be a valid regular expression, but isn't: {error}");
             self.errors.push(Error::invalid(&path.child("pattern"), text, detail));
@@ -311,8 +324,8 @@ impl Checker<'_> {
             &At::Field(&At::Root, &path),
             &pruned,
             None,
-            &mut self.steps,
-            &self.budget,
+            &mut self.limits.steps,
+            &self.limits.budget,
         ));
     }
 }

@@ -18,7 +18,7 @@ const LARGE_BYTES_MAX: usize = 32 << 20;
 
 /// Patterns that share the limits: those of one stored schema, or of all schemas that one write of a definition adds or changes.
 #[derive(Default)]
-pub struct Patterns {
+pub(super) struct Patterns {
     all: HashMap<String, Arc<Pattern>>,
     large: Arc<AtomicUsize>,
     /// `None` for a stored schema, which must stay usable whatever its patterns cost.
@@ -34,7 +34,7 @@ pub(super) struct Pattern {
 }
 
 impl Patterns {
-    pub fn of_new_schemas() -> Self {
+    pub(super) fn of_new_schemas() -> Self {
         Self { cost_left: Some(COST_MAX), ..Self::default() }
     }
 

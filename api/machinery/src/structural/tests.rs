@@ -230,6 +230,21 @@ fn the_patterns_of_a_new_schema_share_a_limit_for_their_compilation() {
 }
 
 #[test]
+fn the_defaults_of_new_schemas_share_their_limits() {
+    // Each of these fields is charged a little more than half of a limit, but is validated quickly.
+    let list =
+        json!({"type": "array", "items": {"type": "integer", "enum": vec![0; 10_000]}, "default": vec![0; 1_100]});
+    let rule = json!({"rule": format!("self.matches('^[{}]')", "a".repeat(3_600))});
+    let text = json!({"type": "string", VALIDATIONS: vec![rule; 6], "default": "a".repeat(10_000)});
+    for (costly, error) in [(list, "too many steps"), (text, "running out of cost budget")] {
+        let (schema, mut limits) = (json!({"type": "object", "properties": {"f": costly}}), Limits::default());
+        assert_eq!(check_within(&schema, &Path::root("s"), &mut limits).aggregate(), None);
+        let second = check_within(&schema, &Path::root("s"), &mut limits).aggregate().unwrap_or_default();
+        assert!(second.contains(error), "{error}: {second}");
+    }
+}
+
+#[test]
 fn the_end_of_the_year_9999_is_a_valid_time() {
     let schema =
         r#"{type: string, format: date-time, x-validations: [{rule: "self > timestamp('2000-01-01T00:00:00Z')"}]}"#;

@@ -150,8 +150,8 @@ fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     ];
     let parts =
         parts.map(|(field, internal)| (field, all.iter().all(|one| one[field] == all[0][field]).then_some(internal)));
-    // Stored schemas are not checked again, so a definition above the limits for patterns can still be updated.
-    let mut patterns = structural::Patterns::of_new_schemas();
+    // Stored schemas are not checked again, so a definition above these limits can still be updated.
+    let mut limits = structural::Limits::default();
     for (index, version) in all.iter().enumerate() {
         let at = list_path.index(index);
         let [schema_path, subresources_path, columns_path, fields_path] =
@@ -166,7 +166,7 @@ fn versions(spec: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
             .chain(&all[..index])
             .all(|checked| checked["schema"] != version["schema"])
         {
-            errors.append(structural::check_within(schema, &schema_path, &mut patterns));
+            errors.append(structural::check_within(schema, &schema_path, &mut limits));
         }
         for keyword in NOT_WITH_STATUS
             .into_iter()
