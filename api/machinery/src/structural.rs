@@ -106,7 +106,7 @@ impl Node {
             keys: texts(schema, LIST_MAP_KEYS).map(Box::from).collect(),
             default: schema.get("default").cloned().map(Box::new),
             constraints: Constraint::all(schema, patterns).into(),
-            rules: Rules::compile(schema, is_resource).map(Box::new),
+            rules: Rules::compile(schema, is_resource, patterns).map(Box::new),
             has_rules: false,
             has_transition_rules: false,
         };

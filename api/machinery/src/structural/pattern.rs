@@ -1,6 +1,6 @@
-//! The regular expressions of a schema. Each is compiled once, at its first use.
+//! The regular expressions of a schema. Each `pattern` is compiled once, at its first use; those in a rule are compiled with it.
 
-use crate::cel::GoRegex;
+use crate::cel::{Allowance, GoRegex, Program, Type};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -10,6 +10,9 @@ const PATTERNS_MAX: usize = 500;
 /// Limit for the sum of [`GoRegex::charge`] over the different patterns of new schemas. Patterns beyond it are invalid.
 /// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
 const COST_MAX: usize = 10_000_000;
+/// Limit for the cost of compiling the constant regular expressions in the rules of new schemas. Rules beyond it are invalid.
+/// Each definition of Gateway API, Istio and the Prometheus operator needs less than 500,000.
+const RULES_COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
 const BYTES_MAX: usize = 2 << 20;
 /// Patterns in one [`Patterns`] that may need more, such as `\p{L}{1,256}`, and the memory of each.
@@ -23,6 +26,8 @@ pub(super) struct Patterns {
     large: Arc<AtomicUsize>,
     /// `None` for a stored schema, which must stay usable whatever its patterns cost.
     cost_left: Option<usize>,
+    /// The limit for the regular expressions in rules; also `None` for a stored schema.
+    allowance: Option<Allowance>,
 }
 
 #[derive(Debug)]
@@ -35,7 +40,20 @@ pub(super) struct Pattern {
 
 impl Patterns {
     pub(super) fn of_new_schemas() -> Self {
-        Self { cost_left: Some(COST_MAX), ..Self::default() }
+        let allowance = Allowance::new(usize::MAX, RULES_COST_MAX);
+        Self { cost_left: Some(COST_MAX), allowance: Some(allowance), ..Self::default() }
+    }
+
+    /// Compiles an expression of a rule, and counts its constant regular expressions against the limit.
+    pub(super) fn compile_expression(&mut self, text: &str, variables: &[(&str, Type)]) -> Result<Program, String> {
+        let Some(allowance) = &mut self.allowance else { return Program::compile(text, variables) };
+        let skipped_before = allowance.skipped();
+        let program = Program::compile_within(text, variables, allowance)?;
+        // Once the schema is stored, the skipped ones would be compiled without a limit.
+        if allowance.skipped() > skipped_before {
+            return Err("compilation failed: the regular expressions in all rules take too long to compile".to_owned());
+        }
+        Ok(program)
     }
 
     pub(super) fn get(&mut self, text: &str) -> Arc<Pattern> {

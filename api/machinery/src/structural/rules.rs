@@ -1,5 +1,6 @@
 //! Validation rules in CEL (`x-kubernetes-validations`).
 
+use super::pattern::Patterns;
 use super::{At, Node, VALIDATIONS};
 use crate::cel::{self, Budget, EvalError, Program, Type, Val};
 use crate::field::{Error, ErrorKind, ErrorList};
@@ -35,24 +36,25 @@ pub(super) struct Rule {
 }
 
 impl Rules {
-    pub(super) fn compile(schema: &Value, is_resource: bool) -> Option<Self> {
+    pub(super) fn compile(schema: &Value, is_resource: bool, patterns: &mut Patterns) -> Option<Self> {
         let rules = Some(items_at(schema, &[VALIDATIONS])).filter(|rules| !rules.is_empty())?;
         let of = Type::of_openapi(schema, is_resource);
-        Some(Self { all: rules.iter().map(|rule| Rule::compile(rule, &of)).collect(), of })
+        Some(Self { all: rules.iter().map(|rule| Rule::compile(rule, &of, patterns)).collect(), of })
     }
 }
 
 impl Rule {
-    fn compile(rule: &Value, of: &Type) -> Self {
+    fn compile(rule: &Value, of: &Type, patterns: &mut Patterns) -> Self {
         let text = |key| str_or_empty(rule, &[key]).trim();
         let is_old_optional = rule["optionalOldSelf"] == true;
         let old = if is_old_optional { Type::optional(of.clone()) } else { of.clone() };
         let variables = [("self", of.clone()), ("oldSelf", old)];
-        let program = Program::compile(text("rule"), &variables).and_then(|program| match program.result() {
+        let mut compile = |source: &str| patterns.compile_expression(source, &variables);
+        let program = compile(text("rule")).and_then(|program| match program.result() {
             Type::Bool | Type::Dyn => Ok(program),
             _ => Err("cel expression must evaluate to a bool".to_owned()),
         });
-        let message_program = rule["messageExpression"].as_str().map(|text| match Program::compile(text, &variables) {
+        let message_program = rule["messageExpression"].as_str().map(|text| match compile(text) {
             Ok(program) if matches!(program.result(), Type::String | Type::Dyn) => Ok(program),
             Ok(_) => Err("messageExpression must evaluate to a string".to_owned()),
             Err(error) => Err(format!("messageExpression {error}")),

@@ -230,6 +230,26 @@ fn the_patterns_of_a_new_schema_share_a_limit_for_their_compilation() {
 }
 
 #[test]
+fn the_regular_expressions_in_the_rules_of_new_schemas_share_a_limit() {
+    // This pattern is charged more than an eighth of the limit, but compiles quickly.
+    let costly = format!("r'(?i)a|{}'", r"\x{100}".repeat(64));
+    let in_rule = json!({"rule": format!("self.matches({costly})")});
+    let in_message = json!({"rule": "true", "messageExpression": format!("self.find({costly})")});
+    for rule in [in_rule, in_message] {
+        let schema = |count: usize| {
+            let text = json!({"type": "string", VALIDATIONS: vec![&rule; count]});
+            json!({"type": "object", "properties": {"f": text}})
+        };
+        let mut limits = Limits::default();
+        assert_eq!(check_within(&schema(1), &Path::root("s"), &mut limits).aggregate(), None);
+        let second = check_within(&schema(7), &Path::root("s"), &mut limits).aggregate().unwrap_or_default();
+        assert!(second.contains("take too long to compile"), "{second}");
+        let stored = Node::root(&schema(8));
+        assert_eq!(stored.validate(&json!({"f": "a"}), None).aggregate(), None);
+    }
+}
+
+#[test]
 fn the_defaults_of_new_schemas_share_their_limits() {
     // Each of these fields is charged a little more than half of a limit, but is validated quickly.
     let list =

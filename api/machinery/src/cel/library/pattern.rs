@@ -106,16 +106,22 @@ fn build_error(error: &BuildError) -> regex::Error {
 pub struct Allowance {
     patterns: usize,
     cost: usize,
+    skipped: usize,
 }
 
 impl Allowance {
     pub fn new(patterns_max: usize, cost_max: usize) -> Self {
-        Self { patterns: patterns_max, cost: cost_max }
+        Self { patterns: patterns_max, cost: cost_max, skipped: 0 }
     }
 
     /// An allowance of some milliseconds and megabytes, for the expressions of an object that any user can create.
     pub fn small() -> Self {
         Self::new(32, 100_000)
+    }
+
+    /// The number of regular expressions so far for which the allowance was too small.
+    pub(crate) fn skipped(&self) -> usize {
+        self.skipped
     }
 
     /// Returns `None` if the allowance is too small.
@@ -130,6 +136,7 @@ impl Allowance {
                 return compiled.map(Some);
             }
         }
+        self.skipped += 1;
         translate(pattern).map(|_| None).map_err(failed)
     }
 }
