@@ -20,6 +20,7 @@ mod validating_policy;
 mod view;
 mod webhook;
 
+use super::network_controller;
 use crate::registry::metadata::dedup_owners;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Part, Registry};
@@ -109,6 +110,10 @@ impl Request<'_> {
                 if rounds.changes > checked_changes {
                     let old = Some(self.old()).filter(|old| !old.is_null());
                     super::recheck(self.registry, self.kind, self.cx, object, old).await?;
+                }
+                // The write was not exempt before. With the new name it would skip validating admission.
+                if network_controller::is_exempt(self.kind, self.cx, self.name(object)) {
+                    return Err(self.forbidden(object, "a mutating webhook or policy may not set this name"));
                 }
                 dedup_owners(self.http, object, true);
             }

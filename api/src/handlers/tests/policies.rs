@@ -432,3 +432,18 @@ async fn a_policy_for_leases_does_not_block_the_election_of_the_network_controll
     let path = format!("{}/{NAME}", leases("kube-system"));
     server.patch(&path, "merge-patch", &json!({"spec": {"holderIdentity": "a"}})).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_mutation_cannot_make_a_lease_exempt_from_validation() {
+    let mut server = Server::start().await;
+    server.require("leases", "false").await;
+    let expression = "[JSONPatch{op: 'replace', path: '/metadata/name', value: 'raftsman-network-controller'}]";
+    let spec = json!({"matchConstraints": {"resourceRules": rules("leases")}, "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    server.policy("mutating", spec, json!({})).await;
+
+    server.user = Arc::new(UserInfo::new("system:kube-controller-manager", Vec::<String>::new()));
+    let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "other"}});
+    let rejected = server.post("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", &lease).await.expect(403);
+    assert!(rejected["message"].as_str().unwrap().ends_with("may not set this name"), "{rejected}");
+}
