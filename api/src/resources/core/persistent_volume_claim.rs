@@ -175,6 +175,10 @@ fn mirror_sources(spec: &mut Value) {
         (true, false) if text(&reference, "namespace").is_empty() => set(spec, "dataSource", reference),
         _ => {}
     }
+    // Only `dataSourceRef` has this field. Decoding removes it from `dataSource`, so each update would look like a change.
+    if let Some(source) = existing_mut(spec, "dataSource") {
+        remove(source, "namespace");
+    }
 }
 
 /// Validates the spec of a claim or of a claim template. `keeps_group` allows an invalid API group in the data source.

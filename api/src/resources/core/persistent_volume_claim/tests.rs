@@ -30,6 +30,18 @@ fn data_sources_are_copied_between_both_fields() {
     assert_eq!(kept["spec"]["dataSourceRef"], unknown);
 }
 
+#[test]
+fn a_claim_whose_data_source_has_an_empty_namespace_can_be_bound() {
+    let reference = json!({"kind": "PersistentVolumeClaim", "name": "a", "namespace": ""});
+    let stored = created(&PersistentVolumeClaim, claim(json!({"dataSourceRef": reference})));
+    assert_eq!(stored["spec"]["dataSource"].get("namespace"), None);
+    let new = updated(&PersistentVolumeClaim, merged(&stored, &json!({"spec": {"volumeName": "pv"}})), &stored);
+    let of_older_server = merged(&stored, &json!({"spec": {"dataSource": {"namespace": ""}}}));
+    for old in [&stored, &of_older_server] {
+        assert_eq!(messages(PersistentVolumeClaim.validate_update(&new, old)), [""; 0]);
+    }
+}
+
 // proves: AG-01, AM-33
 #[test]
 fn invalid_claims_get_the_messages_of_kube_apiserver() {
