@@ -164,6 +164,20 @@ pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {
     }
 }
 
+/// Gives the requests and limits in `owner.resources` the notation of those in `other.resources` if their amounts are equal, so
+/// that [`same`] does not take `1Gi` and `1073741824` for a change. Both are canonical.
+pub(crate) fn align_amounts(owner: &mut Value, other: &Value) {
+    for key in ["requests", "limits"] {
+        let Some(Value::Object(amounts)) = get_mut(owner, &["resources", key]) else { continue };
+        for (name, amount) in amounts {
+            let theirs = &other["resources"][key][name.as_str()];
+            if *amount != *theirs && quantity(amount).is_some_and(|own| quantity(theirs) == Some(own)) {
+                amount.clone_from(theirs);
+            }
+        }
+    }
+}
+
 /// Converts a quantity to canonical form. An invalid one is left for validation.
 pub(crate) fn canonical_quantity(value: &mut Value) {
     if let Some(quantity) = quantity(value) {

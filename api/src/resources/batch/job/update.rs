@@ -2,7 +2,7 @@
 
 use super::is_true;
 use crate::resources::check;
-use crate::resources::value::{child, existing_mut, flag, has, int, items_mut, keep, list, text};
+use crate::resources::value::{align_amounts, child, existing_mut, flag, has, int, items_mut, keep, list, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 
@@ -40,6 +40,9 @@ fn validate_completions(new: &Value, old: &Value, path: &Path, errors: &mut Erro
 /// While a Job is suspended and has no pods, the resources of its containers and the fields that select nodes can change.
 fn validate_template(new: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     let (template, mut stored) = (&new["template"], old["spec"]["template"].clone());
+    if let Some(spec) = existing_mut(&mut stored, "spec") {
+        align_pod_amounts(spec, &template["spec"]);
+    }
     let status = &old["status"];
     let is_idle =
         (!has(status, "startTime") || is_true(status, "Suspended")) && int(status, "active").unwrap_or(0) == 0;
@@ -66,4 +69,14 @@ fn validate_template(new: &Value, old: &Value, path: &Path, errors: &mut ErrorLi
         }
     }
     check::immutable_shown(&template["spec"], spec, "PodSpec", &path.child("template.spec"), errors);
+}
+
+/// Applies [`align_amounts`] to a pod spec and its containers.
+fn align_pod_amounts(spec: &mut Value, other: &Value) {
+    align_amounts(spec, other);
+    for key in ["containers", "initContainers"] {
+        for (container, theirs) in items_mut(spec, key).zip(list(other, key)) {
+            align_amounts(container, theirs);
+        }
+    }
 }

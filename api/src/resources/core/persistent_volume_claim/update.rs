@@ -3,7 +3,9 @@
 use super::{STORAGE_CLASS, mirror_sources, validate_claim_spec};
 use crate::resources::check;
 use crate::resources::pod_spec::quantities::validate_value;
-use crate::resources::value::{annotation, existing_mut, has, keep, pairs, quantity, remove, same, text};
+use crate::resources::value::{
+    align_amounts, annotation, existing_mut, has, keep, pairs, quantity, remove, same, text,
+};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use api_machinery::quantity::Quantity;
@@ -25,9 +27,11 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
         keep(&mut kept, spec, "volumeName");
     }
     validate_class(new, old, &mut wanted, &mut errors);
-    let is_bound = text(&new["status"], "phase") == "Bound";
-    keep_amounts(&mut wanted, &kept, is_bound);
-    if is_bound {
+    align_amounts(&mut wanted, &kept);
+    if text(&new["status"], "phase") == "Bound" {
+        if let Some(requests) = existing_mut(&mut wanted, "resources").and_then(|all| existing_mut(all, "requests")) {
+            keep(requests, &kept["resources"]["requests"], "storage");
+        }
         keep(&mut wanted, &kept, "volumeAttributesClassName");
     }
     if !same(&wanted, &kept) {
@@ -67,20 +71,6 @@ fn validate_class(new: &Value, old: &Value, wanted: &mut Value, errors: &mut Err
     }
     if is_new && (before.is_none() || before == name) {
         remove(wanted, "storageClassName");
-    }
-}
-
-/// Takes amounts from the stored spec where they are equal, and also the requested size if `size` may change.
-fn keep_amounts(wanted: &mut Value, stored: &Value, size: bool) {
-    let Some(resources) = existing_mut(wanted, "resources") else { return };
-    for key in ["requests", "limits"] {
-        let (Some(amounts), before) = (existing_mut(resources, key), &stored["resources"][key]) else { continue };
-        for (name, old) in pairs(&stored["resources"], key) {
-            let equal = has(amounts, name) && quantity(&amounts[name]) == quantity(old);
-            if equal || (size && key == "requests" && name == "storage") {
-                keep(amounts, before, name);
-            }
-        }
     }
 }
 
