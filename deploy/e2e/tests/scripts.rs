@@ -372,6 +372,7 @@ fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     );
     let depends = run("dpkg-deb --field *.deb Depends")?;
     ensure!(depends.starts_with("libc6 ") && depends.contains("containerd"), "{depends}");
+    ensure!(depends.contains("tzdata"), "CronJobs need the time zones of the machine: {depends}");
     let archive = run("tar -tzf *.tar.gz")?;
     for path in ["/bin/raftsman", "/deploy/up", "/raftsman.service", "/config.toml", "/completion/raftsman.bash"] {
         ensure!(archive.lines().any(|line| line.ends_with(path)), "{path} is missing:\n{archive}");
