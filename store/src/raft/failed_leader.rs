@@ -12,10 +12,10 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::leadership::Leadership;
+use super::replica::Replica;
 use super::state_machine::Raft;
 use super::types::Vote;
 use crate::peer::{Target, Transport};
-use crate::state::State;
 
 /// Heartbeats that must be missing before the leader's machine is asked for a connection.
 const MISSING_HEARTBEATS_MIN: u32 = 3;
@@ -23,7 +23,6 @@ const MISSING_HEARTBEATS_MIN: u32 = 3;
 /// Watches the leader while this member is a follower.
 pub(crate) struct FailedLeaderWatch {
     pub(crate) raft: Raft,
-    pub(crate) state: Arc<State>,
     pub(crate) leadership: Leadership,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) heartbeat_interval: Duration,
@@ -39,7 +38,11 @@ pub(super) struct SilentLeader {
 
 impl FailedLeaderWatch {
     /// Runs until `stop`, or until consensus ends.
-    pub(crate) async fn run(self, stop: CancellationToken) -> Result<(), std::convert::Infallible> {
+    pub(crate) async fn run(
+        self,
+        replica: Arc<Replica>,
+        stop: CancellationToken,
+    ) -> Result<(), std::convert::Infallible> {
         let mut ticks = interval(self.heartbeat_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut rejections = 0;
@@ -65,7 +68,7 @@ impl FailedLeaderWatch {
             if rejections == 1 {
                 tracing::info!(leader = %leader.target, "the leader's process has ended: electing another one");
             }
-            if self.replace(leader, is_next).await.is_err() {
+            if self.replace(leader, is_next, &replica).await.is_err() {
                 // Consensus has ended, and its own task reports why.
                 return Ok(());
             }
@@ -76,11 +79,12 @@ impl FailedLeaderWatch {
         &self,
         leader: SilentLeader,
         is_next: bool,
+        replica: &Replica,
     ) -> Result<(), openraft::errors::Fatal<super::types::TypeConfig>> {
         // For a member other than the named successor, this only ends the lease.
         let end_lease = TransferLeaderRequest::new(leader.vote, leader.target.id, None);
         drop(self.raft.handle_transfer_leader(end_lease).await?);
         // openraft starts a triggered election even while elections are disabled.
-        if is_next && !self.state.is_suspended() { self.raft.trigger().elect(true).await } else { Ok(()) }
+        if is_next && replica.may_campaign() { self.raft.trigger().elect(true).await } else { Ok(()) }
     }
 }

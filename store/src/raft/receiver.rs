@@ -66,8 +66,14 @@ struct Files {
 }
 
 impl SnapshotReceiver {
-    /// Handles one call of a sender.
-    pub(crate) async fn receive(&self, state: &Arc<State>, raft: &Raft, request: &[u8]) -> Result<Bytes, String> {
+    /// Handles one call of a sender. Calls `on_complete` when a whole snapshot was installed, or ignored by openraft.
+    pub(crate) async fn receive(
+        &self,
+        state: &Arc<State>,
+        raft: &Raft,
+        request: &[u8],
+        on_complete: impl FnOnce() + Send,
+    ) -> Result<Bytes, String> {
         let text = |error: io::Error| error.to_string();
         let message: Message = codec::decode(request).map_err(|error| error.to_string())?;
         match message {
@@ -106,7 +112,7 @@ impl SnapshotReceiver {
                 });
                 let replaced = replaced.await;
                 replaced.map_err(|error| error.to_string())?.map_err(text)?;
-                resume(state, raft);
+                on_complete();
                 Ok(Bytes::new())
             }
             Message::End { id, vote, meta } => {
@@ -118,7 +124,7 @@ impl SnapshotReceiver {
                     .install_full_snapshot(vote.into(), Snapshot { meta, snapshot })
                     .await
                     .map_err(|error| error.to_string())?;
-                resume(state, raft);
+                on_complete();
                 Ok(codec::encode(&Installed { vote: (&response.vote).into() }))
             }
         }
@@ -164,15 +170,6 @@ impl SnapshotReceiver {
         let incoming = incoming.as_mut().filter(|incoming| incoming.id == id).ok_or("another snapshot is under way")?;
         incoming.heard_at = Instant::now();
         Ok(Arc::clone(&incoming.files))
-    }
-}
-
-/// Returns a member to service if its damaged database was replaced. That is not certain after a snapshot: openraft ignores one that
-/// has nothing new.
-fn resume(state: &State, raft: &Raft) {
-    if state.resume() {
-        raft.runtime_config().elect(true);
-        tracing::info!("the database of this member was replaced: it serves clients again");
     }
 }
 

@@ -1,5 +1,6 @@
 //! One member of the cluster: the methods that clients, other members and background tasks call.
 
+mod campaign;
 mod change_members;
 mod compare;
 mod flush;
@@ -70,6 +71,8 @@ pub(crate) struct Replica {
     member_rules: crate::config::MemberRules,
     known_committed: KnownCommitted,
     pause: pause::Pause,
+    /// Held in [`Self::update_elections`].
+    updating_elections: Mutex<()>,
     stall: Arc<StallCheck>,
     raft: Raft,
     state: Arc<State>,

@@ -31,6 +31,12 @@ async fn assert_paused(cluster: &Cluster, member: usize) {
     assert_eq!(put(cluster, member, "rejected").await, Err(Error::UNHEALTHY.to_string()));
 }
 
+/// Asserts that no request of this member was recorded.
+fn assert_sent_nothing(cluster: &Cluster, member: usize) {
+    let recorded = cluster.network.take_recorded();
+    assert!(recorded.iter().all(|request| request.from != id(cluster, member)), "{recorded:?}");
+}
+
 async fn assert_only_deletes(cluster: &Cluster, member: usize) {
     assert_eq!(put(cluster, member, "rejected").await, Err(Error::NO_SPACE.to_string()));
     let running = cluster.running(member).unwrap();
@@ -107,4 +113,44 @@ async fn full_disks_of_all_members_raise_the_alarm_until_a_quorum_has_space() {
     set_full(&cluster, &[1], false).await;
     put(&cluster, 0, "after").await.unwrap();
     assert_paused(&cluster, 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_member_does_not_campaign_when_the_process_of_the_leader_ends() {
+    let (cluster, leading) = start(3, 35).await;
+    let (full, other) = ((leading + 1) % 3, (leading + 2) % 3);
+    set_full(&cluster, &[full], true).await;
+    // The other member must not be elected first.
+    cluster.network.cut(id(&cluster, other), id(&cluster, full));
+    cluster.network.record(Method::PreVote);
+    cluster.crash(leading);
+    // Without a quorum the pause ends after three checks, which take at least two seconds.
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    assert_sent_nothing(&cluster, full);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_member_does_not_campaign_after_its_repair() {
+    let (cluster, leading) = start(3, 36).await;
+    let full = (leading + 1) % 3;
+    let running = cluster.running(full).unwrap();
+    // The repair must begin before the pause and end during it.
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3));
+    running.member.suspend();
+    let until = Instant::now() + 2 * TIMEOUT;
+    while cluster.network.take_recorded().is_empty() {
+        assert!(Instant::now() < until, "no repair begins");
+        cluster.network.record(Method::Snapshot);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.network.record(Method::PreVote);
+    set_full(&cluster, &[full], true).await;
+    assert_paused(&cluster, full).await;
+    assert_sent_nothing(&cluster, full);
+
+    // The first repair was complete: no further one can arrive.
+    cluster.network.heal();
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3600));
+    set_full(&cluster, &[full], false).await;
+    put(&cluster, full, "after").await.unwrap();
 }

@@ -99,9 +99,17 @@ impl Replica {
     pub(crate) fn suspend_until_restart(&self) -> Option<Arc<Generation>> {
         let damaged = self.state.suspend()?;
         tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
-        // It must not lead: the leader's state determines what clients get.
-        self.raft.runtime_config().elect(false);
+        self.update_elections();
         Some(damaged)
+    }
+
+    /// Returns this member to service if its damaged database was replaced. That is not certain after a snapshot: openraft ignores one
+    /// that has nothing new.
+    pub(super) fn resume(&self) {
+        if self.state.resume() {
+            self.update_elections();
+            tracing::info!("the database of this member was replaced: its suspension has ended");
+        }
     }
 
     /// Takes a member out of service and replaces its database by that of this one.

@@ -51,8 +51,7 @@ impl Handler for Replica {
                 let response = self.raft.pre_vote(request).await.map_err(|error| text(&error))?;
                 Ok(codec::encode(&VoteReply::from(&response)))
             }
-            Method::TransferLeader if self.state.is_suspended() => Err("the database of this member is damaged".into()),
-            Method::TransferLeader if self.is_paused() => Err(PAUSED.into()),
+            Method::TransferLeader if !self.may_campaign() => Err("this member is paused or suspended".into()),
             Method::TransferLeader => {
                 let request: TransferMessage = codec::decode(&request).map_err(|error| text(&error))?;
                 let response = self.raft.handle_transfer_leader(request.into()).await.map_err(|error| text(&error))?;
@@ -61,7 +60,7 @@ impl Handler for Replica {
             // A snapshot under way may finish: that releases the space of the old database.
             Method::Snapshot if self.is_paused() && begins_snapshot(&request) => Err(PAUSED.into()),
             Method::Snapshot => {
-                let reply = self.receiver.receive(&self.state, &self.raft, &request).await;
+                let reply = self.receiver.receive(&self.state, &self.raft, &request, || self.resume()).await;
                 if reply.is_ok() {
                     self.leadership.contact().renew();
                 }

@@ -91,8 +91,7 @@ impl Replica {
     fn set_checks_left(&self, checks: u32) {
         let was_paused = self.pause.checks_left.swap(checks, Ordering::SeqCst) > 0;
         let is_paused = checks > 0;
-        // Also without a change: the end of a suspension enables elections.
-        self.raft.runtime_config().elect(!is_paused && !self.state.is_suspended());
+        self.update_elections();
         if is_paused && !was_paused {
             tracing::error!("the disk is almost full: this member is paused, and the others continue without it");
         } else if was_paused && !is_paused {

@@ -96,7 +96,6 @@ impl PreparedReplica {
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
-        raft.runtime_config().elect(!state.is_suspended());
         let leadership = Leadership::new(&raft, Arc::clone(&state), config.election_timeout);
         let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (read_queue, reads) = mpsc::channel(WAITING_READS_MAX);
@@ -113,7 +112,6 @@ impl PreparedReplica {
         };
         let failed_leader = FailedLeaderWatch {
             raft: raft.clone(),
-            state: Arc::clone(&state),
             leadership: leadership.clone(),
             transport: Arc::clone(&transport),
             heartbeat_interval: config.heartbeat_interval,
@@ -127,6 +125,7 @@ impl PreparedReplica {
             member_rules: config.member_rules,
             known_committed,
             pause: Pause::default(),
+            updating_elections: Mutex::default(),
             stall,
             raft,
             state,
@@ -156,6 +155,7 @@ impl PreparedReplica {
             metrics,
             known_client_urls: Mutex::default(),
         };
+        replica.update_elections();
         let replica = Arc::new(replica);
         replica.metrics.observe(Arc::downgrade(&replica));
         Ok(Self { replica, proposer, failed_leader, reads, members })

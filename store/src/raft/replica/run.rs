@@ -52,7 +52,7 @@ impl PreparedReplica {
         supervisor.spawn(LEASES, crate::lease::run(Arc::clone(&replica), stop()));
         supervisor.spawn(CONSENSUS, watch_consensus(Arc::clone(&replica), stop()));
         supervisor.spawn(CLUSTER_VERSION, cluster_version::run(Arc::clone(&replica), stop()));
-        supervisor.spawn(FAILED_LEADER, self.failed_leader.run(stop()));
+        supervisor.spawn(FAILED_LEADER, self.failed_leader.run(Arc::clone(&replica), stop()));
         supervisor.spawn(LEADER_LOSS, replica.leadership().watch_loss(stop()));
         let (follower, token) = (Arc::clone(&replica), stop());
         supervisor.spawn(MEMBERS, async move { follower.follow_members(token).await });
@@ -97,7 +97,7 @@ impl Replica {
                 Err(error) => return Err(failed(&error)),
             }
         } else if alone && !self.leadership.is_leader() {
-            // No other member can lead: there is nothing to wait for.
+            // No other member can lead: there is nothing to wait for. A suspended member campaigns too, or its start would fail.
             self.raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
         }
         Ok(())
