@@ -60,8 +60,16 @@ pub(crate) struct State {
     flushed: Mutex<Position>,
     /// True while any alarm is active.
     alarmed: AtomicBool,
-    /// Number of the generation that was found damaged, until the member has resumed with another one.
-    suspended: watch::Sender<Option<u64>>,
+    /// Set from the detection of damage until the member has resumed with another database.
+    suspended: watch::Sender<Option<Suspension>>,
+}
+
+#[derive(Clone, Copy)]
+struct Suspension {
+    /// Number of the damaged database.
+    generation: u64,
+    /// True if the file `DAMAGED` exists, or writing it has begun.
+    is_marked: bool,
 }
 
 /// Log position of the state.
@@ -120,7 +128,7 @@ impl State {
                  restore a backup, or delete the mark and restart to use the database as it is"
             );
         }
-        let suspended = damage_mark.map(|_| backend.generation().number());
+        let suspended = damage_mark.map(|_| Suspension { generation: backend.generation().number(), is_marked: true });
         let recovered = backend.generation().recover()?;
         let mut mvcc = recovered.mvcc;
         mvcc.set_load_previous(false);
@@ -168,21 +176,33 @@ impl State {
         self.alarmed.load(Ordering::Relaxed)
     }
 
-    /// Marks the database as damaged: nothing may be read from it. Returns it, unless the state was suspended already.
-    pub(crate) fn suspend(&self) -> Option<Arc<Generation>> {
-        let generation = self.generation();
-        let is_new = self.suspended.send_if_modified(|damaged| {
-            let is_new = damaged.is_none();
-            *damaged = damaged.or(Some(generation.number()));
+    /// Records in memory that the database is damaged: nothing may be read from it. Returns false if the state was suspended already.
+    pub(crate) fn suspend(&self) -> bool {
+        let generation = self.generation().number();
+        self.suspended.send_if_modified(|suspension| {
+            let is_new = suspension.is_none();
+            *suspension = suspension.or(Some(Suspension { generation, is_marked: false }));
             is_new
+        })
+    }
+
+    /// Returns the damaged database to the caller that must mark it: once per suspension, and not after it was replaced.
+    pub(crate) fn claim_damage_mark(&self) -> Option<Arc<Generation>> {
+        let current = self.generation();
+        let is_claimed = self.suspended.send_if_modified(|suspension| match suspension {
+            Some(suspension) if suspension.generation == current.number() && !suspension.is_marked => {
+                suspension.is_marked = true;
+                true
+            }
+            _ => false,
         });
-        is_new.then_some(generation)
+        is_claimed.then_some(current)
     }
 
     /// Ends the suspension if the damaged database was replaced. Returns true if it has ended now.
     pub(crate) fn resume(&self) -> bool {
         let current = self.generation().number();
-        self.suspended.send_if_modified(|damaged| damaged.take_if(|number| *number < current).is_some())
+        self.suspended.send_if_modified(|suspension| suspension.take_if(|it| it.generation < current).is_some())
     }
 
     /// True while the database is known to be damaged.

@@ -179,7 +179,7 @@ mod tests {
         let checkpoints = checkpoints(directory.path());
         apply(&checkpoints, 1);
         assert!(checkpoints.share(Some(position(1))).is_ok());
-        assert!(checkpoints.state.suspend().is_some());
+        assert!(checkpoints.state.suspend());
         assert!(checkpoints.share(Some(position(1))).is_err());
     }
 
@@ -190,7 +190,7 @@ mod tests {
         let state = &checkpoints.state;
         apply(&checkpoints, 1);
         let damaged = checkpoints.share(Some(position(1))).unwrap();
-        assert!(state.suspend().is_some());
+        assert!(state.suspend());
         assert!(!checkpoints.is_current(&damaged), "a running transfer must stop");
 
         let repair = state.backend().transient("repair");

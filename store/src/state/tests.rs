@@ -112,16 +112,26 @@ fn a_suspension_ends_only_with_another_database() {
     let folder = tempfile::tempdir().unwrap();
     let state = open(folder.path());
     apply(&state, 1);
-    state.suspend().unwrap().mark_damaged().unwrap();
+    assert!(state.suspend());
+    state.claim_damage_mark().unwrap().mark_damaged().unwrap();
+    assert!(state.claim_damage_mark().is_none(), "the mark is written once");
     drop(state);
 
     let state = open(folder.path());
     assert!(!state.resume());
     assert!(state.is_suspended());
-    let copy = state.backend().transient("copy");
-    state.generation().checkpoint(&copy).unwrap();
-    state.install(state.prepare(&copy).unwrap()).unwrap();
-    assert!(state.suspend().is_none(), "a repeated report of the leader must not mark the new database");
+    let replace = |state: &State| {
+        let copy = state.backend().transient("copy");
+        state.generation().checkpoint(&copy).unwrap();
+        state.install(state.prepare(&copy).unwrap()).unwrap();
+    };
+    replace(&state);
+    assert!(state.resume());
+
+    assert!(state.suspend());
+    replace(&state);
+    assert!(!state.suspend());
+    assert!(state.claim_damage_mark().is_none(), "a repeated report of the leader must not mark the new database");
     assert!(state.resume());
     drop(state);
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 use store_mvcc::Revision;
 
 use super::Replica;
-use crate::backend::Generation;
 use crate::peer::{Method, Target};
 use crate::raft::codec;
 use crate::raft::snapshot::{self, SendError};
@@ -86,7 +85,8 @@ impl Replica {
 
     /// Takes this member out of service until its database is replaced, also after a restart.
     pub(crate) fn suspend(&self) {
-        let Some(damaged) = self.suspend_until_restart() else { return };
+        self.suspend_until_restart();
+        let Some(damaged) = self.state.claim_damage_mark() else { return };
         // Not awaited: the disk may hang, and a leader must transfer its leadership now.
         drop(crate::blocking::run(move || {
             if let Err(error) = damaged.mark_damaged() {
@@ -95,12 +95,12 @@ impl Replica {
         }));
     }
 
-    /// Like [`Self::suspend`], but does not write the file `DAMAGED`. Returns the database, unless the member was suspended already.
-    pub(crate) fn suspend_until_restart(&self) -> Option<Arc<Generation>> {
-        let damaged = self.state.suspend()?;
-        tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
-        self.update_elections();
-        Some(damaged)
+    /// Like [`Self::suspend`], but does not write the file `DAMAGED`.
+    pub(crate) fn suspend_until_restart(&self) {
+        if self.state.suspend() {
+            self.update_elections();
+            tracing::error!("the database of this member is damaged: it rejects clients until it is repaired");
+        }
     }
 
     /// Returns this member to service if its damaged database was replaced. That is not certain after a snapshot: openraft ignores one
@@ -146,11 +146,25 @@ mod tests {
     async fn only_a_suspension_with_a_mark_survives_a_restart() {
         let folder = tempfile::tempdir().unwrap();
         let member = start(folder.path()).await;
-        assert!(member.local_store().replica().suspend_until_restart().is_some());
+        member.local_store().replica().suspend_until_restart();
+        assert!(member.local_store().check_intact().is_err());
         member.shut_down().await;
 
         let member = start(folder.path()).await;
         assert!(member.local_store().check_intact().is_ok());
+        member.local_store().replica().suspend();
+        member.shut_down().await;
+
+        let member = start(folder.path()).await;
+        assert!(member.local_store().check_intact().is_err());
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_suspension_after_a_read_error_is_marked_when_a_leader_reports_the_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        member.local_store().replica().suspend_until_restart();
         member.local_store().replica().suspend();
         member.shut_down().await;
 
