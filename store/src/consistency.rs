@@ -18,7 +18,7 @@ use crate::raft::{Finding, Node, Replica};
 
 /// Pause between two parts. With 10 million keys, all are compared within 17 minutes, for less than 1 % of a core.
 const PIECE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A part is skipped until the next scan if a member has failed to compare it this often.
+/// A part is skipped until the next scan if it is still unclear or damaged after this many comparisons.
 const ATTEMPTS_MAX: u32 = 3;
 /// Consecutive comparisons that must show the same difference before anything is done about it.
 const CONFIRMATIONS: u32 = 2;
@@ -77,7 +77,7 @@ pub(crate) async fn run(replica: Arc<Replica>, interval: Duration, stop: Cancell
     }
 }
 
-/// Compares the next part. Returns true if the scan is complete.
+/// Compares the next part. Returns true if the pause between two scans begins.
 async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     let (state, from) = (Arc::clone(replica.state()), progress.next);
     let Ok(hashed) = crate::blocking::run(move || state.next_piece(from)).await else { return false };
@@ -97,6 +97,7 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     };
     let verdict = judge(&replica.compare(&piece, own).await);
     let is_confirmed = progress.confirm(&verdict);
+    let is_damaged = matches!(verdict, Verdict::Damaged(_));
     match verdict {
         Verdict::Equal => {}
         Verdict::Unclear if progress.attempts < ATTEMPTS_MAX => return false,
@@ -106,13 +107,17 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
             for member in repairable(members, replica.identity().member_id) {
                 repair(replica, member).await;
             }
-            return false;
+            // A member that cannot be repaired must not stop the comparison of the other parts.
+            if progress.attempts < ATTEMPTS_MAX {
+                return false;
+            }
         }
         Verdict::Split => raise_alarm(replica).await,
     }
     let next = if piece.is_last { Revision::default() } else { piece.to };
     *progress = Progress { next, ..Progress::default() };
-    piece.is_last
+    // A suspended member reports damage for every part. Its repair is retried without the pause between two scans.
+    piece.is_last && !is_damaged
 }
 
 /// The damaged members that this one, `own`, can do something about now. If its own database is damaged, it must not copy it to

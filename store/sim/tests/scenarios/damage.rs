@@ -1,5 +1,6 @@
 //! Members whose database was found damaged: out of service until it is replaced.
 
+use std::collections::BTreeSet;
 use store_client::Error;
 use store_sim::cluster::CATCH_UP_ENTRIES;
 
@@ -138,4 +139,26 @@ async fn a_repair_does_not_cancel_the_snapshot_of_a_member_behind_the_purged_log
     wait_for_service(&cluster, behind).await;
     assert_eq!(cluster.network.take_recorded().len(), 3, "one transfer has a beginning, one piece and an end");
     assert_eq!(get(&cluster, behind).await, Some(Bytes::from_static(b"missed")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_cannot_be_repaired_does_not_stop_the_comparison_of_other_parts() {
+    let (cluster, leading, damaged) = start_three(16).await;
+    let running = cluster.running(leading).unwrap();
+    // Two parts: the first one ends after 4 MiB.
+    for _ in 0..20 {
+        let request = pb::PutRequest { key: "key".into(), value: vec![7; 256 << 10].into(), ..Default::default() };
+        call(&running, running.store.put(request)).await.unwrap();
+    }
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3600));
+    cluster.running(damaged).unwrap().member.suspend();
+    // The next scan begins meanwhile.
+    tokio::time::sleep(Duration::from_secs(70)).await;
+
+    cluster.network.record(Method::Compare);
+    tokio::time::sleep(Duration::from_secs(40)).await;
+    let intact = id(&cluster, (leading + 2) % 3);
+    let requests = cluster.network.take_recorded().into_iter().filter(|request| request.to == intact);
+    let parts: BTreeSet<Bytes> = requests.map(|request| request.body).collect();
+    assert_eq!(parts.len(), 2);
 }
