@@ -64,8 +64,9 @@ pub(crate) struct State {
     suspended: watch::Sender<Option<Suspension>>,
 }
 
+/// The time during which a member is out of service because its database is damaged.
 #[derive(Clone, Copy)]
-struct Suspension {
+pub(crate) struct Suspension {
     /// Number of the damaged database.
     generation: u64,
     /// True if the file `DAMAGED` exists, or writing it has begun.
@@ -208,6 +209,11 @@ impl State {
     /// True while the database is known to be damaged.
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspended.borrow().is_some()
+    }
+
+    /// Reports each change of the suspension.
+    pub(crate) fn subscribe_suspension(&self) -> watch::Receiver<Option<Suspension>> {
+        self.suspended.subscribe()
     }
 
     /// Waits while the database is known to be damaged.

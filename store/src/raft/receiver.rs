@@ -66,14 +66,8 @@ struct Files {
 }
 
 impl SnapshotReceiver {
-    /// Handles one call of a sender. Calls `on_complete` when a whole snapshot was installed, or ignored by openraft.
-    pub(crate) async fn receive(
-        &self,
-        state: &Arc<State>,
-        raft: &Raft,
-        request: &[u8],
-        on_complete: impl FnOnce() + Send,
-    ) -> Result<Bytes, String> {
+    /// Handles one call of a sender.
+    pub(crate) async fn receive(&self, state: &Arc<State>, raft: &Raft, request: &[u8]) -> Result<Bytes, String> {
         let text = |error: io::Error| error.to_string();
         let message: Message = codec::decode(request).map_err(|error| error.to_string())?;
         match message {
@@ -112,7 +106,6 @@ impl SnapshotReceiver {
                 });
                 let replaced = replaced.await;
                 replaced.map_err(|error| error.to_string())?.map_err(text)?;
-                on_complete();
                 Ok(Bytes::new())
             }
             Message::End { id, vote, meta } => {
@@ -124,7 +117,6 @@ impl SnapshotReceiver {
                     .install_full_snapshot(vote.into(), Snapshot { meta, snapshot })
                     .await
                     .map_err(|error| error.to_string())?;
-                on_complete();
                 Ok(codec::encode(&Installed { vote: (&response.vote).into() }))
             }
         }

@@ -45,8 +45,8 @@ impl StateMachine {
         self.applies.clone()
     }
 
-    /// Replaces a damaged database by a snapshot, and applies the entries after it again. Must run in the task that applies
-    /// entries.
+    /// Replaces a damaged database by a snapshot, applies the entries after it again, and ends the suspension. Must run in the
+    /// task that applies entries.
     ///
     /// # Errors
     /// The log after the snapshot is gone, in which case nothing was replaced. After another error the next entry does not follow,
@@ -65,6 +65,7 @@ impl StateMachine {
                 self.apply_one((entry, None))?;
             }
         }
+        self.resume();
         Ok(())
     }
 
@@ -74,6 +75,14 @@ impl StateMachine {
         installed.await.map_err(io::Error::other)??;
         self.lessor.demote();
         Ok(())
+    }
+
+    /// Ends a suspension after the database was replaced. The leader's call cannot do that: it is cancelled when its connection
+    /// ends, while the replacement continues.
+    fn resume(&self) {
+        if self.state.resume() {
+            tracing::info!("the database of this member was replaced: its suspension has ended");
+        }
     }
 
     /// Checks that no entry is left out.
@@ -162,7 +171,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let SnapshotData::Received(prepared) = snapshot else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the snapshot has no files"));
         };
-        self.install(*prepared).await
+        self.install(*prepared).await?;
+        self.resume();
+        Ok(())
     }
 
     /// The position that a transfer can begin with. The data is copied only when the receiver has responded, because openraft

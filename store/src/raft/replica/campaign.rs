@@ -1,5 +1,9 @@
 //! Decides if this member may campaign.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
 use super::Replica;
 
 impl Replica {
@@ -15,5 +19,19 @@ impl Replica {
         // The state is read under the lock, so that an older decision cannot overwrite a newer one.
         let _updating = self.updating_elections.lock();
         self.raft.runtime_config().elect(self.may_campaign());
+    }
+
+    /// Updates the elections when a suspension ends. The state machine, which ends it, has no access to openraft. Runs until `stop`.
+    pub(super) async fn watch_suspension(self: Arc<Self>, stop: CancellationToken) -> Result<(), Infallible> {
+        let mut suspension = self.state.subscribe_suspension();
+        loop {
+            self.update_elections();
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return Ok(()),
+                // The sender lives in self: the wait cannot fail.
+                _ = suspension.changed() => {}
+            }
+        }
     }
 }

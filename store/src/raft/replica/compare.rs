@@ -103,15 +103,6 @@ impl Replica {
         }
     }
 
-    /// Returns this member to service if its damaged database was replaced. That is not certain after a snapshot: openraft ignores one
-    /// that has nothing new.
-    pub(super) fn resume(&self) {
-        if self.state.resume() {
-            self.update_elections();
-            tracing::info!("the database of this member was replaced: its suspension has ended");
-        }
-    }
-
     /// Takes a member out of service and replaces its database by that of this one.
     pub(crate) async fn repair(&self, id: u64) -> Result<(), SendError> {
         let Some((_, node, _)) = self.members().into_iter().find(|(member, ..)| *member == id) else { return Ok(()) };
@@ -136,6 +127,13 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::task::Poll;
+    use std::time::Duration;
+
+    use crate::peer::{Handler, Method};
+    use crate::raft::codec;
+    use crate::raft::records::SnapshotMetaRecord;
+    use crate::raft::snapshot::Message;
 
     async fn start(folder: &Path) -> crate::Member {
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder) };
@@ -170,6 +168,41 @@ mod tests {
 
         let member = start(folder.path()).await;
         assert!(member.local_store().check_intact().is_err());
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_repair_ends_the_suspension_even_if_its_call_is_cancelled() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        let store = member.local_store();
+        let (replica, state) = (store.replica(), store.replica().state());
+        let send = |message: Message| replica.handle(0, Method::Snapshot, codec::encode(&message));
+        let meta = SnapshotMetaRecord::from(&state.snapshot_meta());
+        let copy = state.backend().transient("copy");
+        state.generation().checkpoint(&copy).unwrap();
+
+        replica.suspend_until_restart();
+        send(Message::Begin { id: 1 }).await.unwrap();
+        for entry in std::fs::read_dir(&copy).unwrap() {
+            let entry = entry.unwrap();
+            let (file, data) = (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap());
+            let crc32 = crc32fast::hash(&data);
+            send(Message::Piece { id: 1, file, offset: 0, crc32, data: data.into() }).await.unwrap();
+        }
+        let damaged = state.generation().number();
+        // Needs no waker: the state machine wakes this task with its result, which the call then never gets.
+        let replaced = std::future::poll_fn(|_| match state.generation().number() == damaged {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        });
+        tokio::select! {
+            biased;
+            () = replaced => {}
+            reply = send(Message::Repair { id: 1, meta }) => panic!("the call was not cancelled: {reply:?}"),
+        }
+        let resumed = tokio::time::timeout(Duration::from_secs(20), state.wait_intact()).await;
+        assert!(resumed.is_ok(), "the member stays suspended");
         member.shut_down().await;
     }
 }

@@ -60,7 +60,7 @@ impl Handler for Replica {
             // A snapshot under way may finish: that releases the space of the old database.
             Method::Snapshot if self.is_paused() && begins_snapshot(&request) => Err(PAUSED.into()),
             Method::Snapshot => {
-                let reply = self.receiver.receive(&self.state, &self.raft, &request, || self.resume()).await;
+                let reply = self.receiver.receive(&self.state, &self.raft, &request).await;
                 if reply.is_ok() {
                     self.leadership.contact().renew();
                 }

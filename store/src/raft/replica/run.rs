@@ -23,6 +23,7 @@ const CONSENSUS: TaskKind = TaskKind { name: "store-consensus", on_error: OnErro
 const MEMBERS: TaskKind = TaskKind { name: "store-members", on_error: OnError::ShutDown };
 const FAILED_LEADER: TaskKind = TaskKind { name: "store-failed-leader", on_error: OnError::ShutDown };
 const LEADER_LOSS: TaskKind = TaskKind { name: "store-leader-loss", on_error: OnError::ShutDown };
+const SUSPENSION: TaskKind = TaskKind { name: "store-suspension", on_error: OnError::ShutDown };
 
 impl PreparedReplica {
     /// Starts consensus and the member's tasks. The first start bootstraps the cluster.
@@ -54,6 +55,7 @@ impl PreparedReplica {
         supervisor.spawn(CLUSTER_VERSION, cluster_version::run(Arc::clone(&replica), stop()));
         supervisor.spawn(FAILED_LEADER, self.failed_leader.run(Arc::clone(&replica), stop()));
         supervisor.spawn(LEADER_LOSS, replica.leadership().watch_loss(stop()));
+        supervisor.spawn(SUSPENSION, Arc::clone(&replica).watch_suspension(stop()));
         let (follower, token) = (Arc::clone(&replica), stop());
         supervisor.spawn(MEMBERS, async move { follower.follow_members(token).await });
         if replica.bootstrap.is_done() {
