@@ -77,7 +77,7 @@ pub(crate) async fn run(replica: Arc<Replica>, interval: Duration, stop: Cancell
     }
 }
 
-/// Compares the next part. Returns true if the pause between two scans begins.
+/// Compares the next part. Returns true if the leader must wait for the interval before it begins the next scan.
 async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     let (state, from) = (Arc::clone(replica.state()), progress.next);
     let Ok(hashed) = crate::blocking::run(move || state.next_piece(from)).await else { return false };

@@ -160,5 +160,5 @@ async fn a_member_that_cannot_be_repaired_does_not_stop_the_comparison_of_other_
     let intact = id(&cluster, (leading + 2) % 3);
     let requests = cluster.network.take_recorded().into_iter().filter(|request| request.to == intact);
     let parts: BTreeSet<Bytes> = requests.map(|request| request.body).collect();
-    assert_eq!(parts.len(), 2);
+    assert_eq!(parts.len(), 2, "the leader must compare both parts");
 }

@@ -134,8 +134,9 @@ async fn a_paused_member_does_not_campaign_after_its_repair() {
     let (cluster, leading) = start(3, 36).await;
     let full = (leading + 1) % 3;
     let running = cluster.running(full).unwrap();
-    // The repair must begin before the pause and end during it.
-    cluster.network.slow_down_method(Method::Snapshot, Duration::from_secs(3));
+    // The repair must begin before the pause and end during it. Its five messages take 15.5 s, so it ends between two checks of the
+    // disk, which would disable elections again.
+    cluster.network.slow_down_method(Method::Snapshot, Duration::from_millis(3_100));
     running.member.suspend();
     let until = Instant::now() + 2 * TIMEOUT;
     while cluster.network.take_recorded().is_empty() {
