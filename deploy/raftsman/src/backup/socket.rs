@@ -10,6 +10,7 @@ use daemon::{OnError, Supervisor, TaskKind};
 use std::convert::Infallible;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 use store::backup::Backups;
@@ -65,7 +66,7 @@ async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups)
     let client = client.into_std()?;
     client.set_nonblocking(false)?;
     client.set_write_timeout(Some(WRITE_TIMEOUT))?;
-    let mut reports = client.try_clone()?;
+    let reports = client.try_clone()?;
     let saved = async {
         let files = attached::collect_async(data_dir).await?;
         let open = move |bytes| {
@@ -83,10 +84,16 @@ async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups)
         }
         Err(error) => {
             // In the middle of a backup, its hash reveals these extra bytes. The client may be gone.
-            let _: io::Result<()> = writeln!(reports, "error {error:#}");
+            let _: io::Result<()> = report(reports, &error);
             Err(error)
         }
     }
+}
+
+/// Sends an error without waiting. This runs on a consensus thread, and the backup may have failed because the client reads nothing.
+fn report(mut client: UnixStream, error: &anyhow::Error) -> io::Result<()> {
+    client.set_nonblocking(true)?;
+    writeln!(client, "error {error:#}")
 }
 
 /// Receives a backup from the process that uses the data directory. Returns false if none does.
@@ -109,4 +116,21 @@ pub(super) fn receive(data_dir: &Path, out: &mut impl Write) -> Result<bool> {
         bail!("the server aborted the backup after {received} of {bytes} bytes: see its log");
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_of_a_failed_backup_does_not_wait_for_a_stalled_client() {
+        let (mut server, _client) = UnixStream::pair().unwrap();
+        server.set_nonblocking(true).unwrap();
+        while server.write_all(&[0; 4096]).is_ok() {}
+        server.set_nonblocking(false).unwrap();
+        let (done, reported) = std::sync::mpsc::sync_channel(1);
+        std::thread::spawn(move || done.send(report(server, &anyhow::anyhow!("timed out"))).is_ok());
+        let reported = reported.recv_timeout(WRITE_TIMEOUT).expect("the report returns");
+        assert_eq!(reported.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
 }
