@@ -3,7 +3,7 @@
 use super::SETTINGS_FILE;
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use store::backup::AttachedFile;
 
 /// First line of `settings.toml` if the server has loaded encryption keys, for which it needs no flag. It is a comment, because the file
@@ -108,12 +108,13 @@ fn read(path: &Path, name: String) -> Result<AttachedFile> {
     Ok(AttachedFile { name, content })
 }
 
-/// Writes a file from a backup below a new data directory.
+/// Writes a file from a backup below a new data directory. Files in other places than those of [`collect`] are rejected: they could
+/// replace those of the store, or collide with the folders that a restore keeps.
 pub(crate) fn write(data_dir: &Path, file: &AttachedFile) -> Result<()> {
     let name = Path::new(&file.name);
-    let is_inside = name.components().all(|component| matches!(component, Component::Normal(_)));
-    if !is_inside || name.as_os_str().is_empty() {
-        bail!("the backup holds a file called {:?}, which is outside of a data directory", file.name);
+    let is_in_pki = name.parent() == Some(Path::new(PKI)) && name.file_name().is_some();
+    if !is_in_pki && file.name != SETTINGS_FILE {
+        bail!("the backup holds a file called {:?}, which is neither {SETTINGS_FILE} nor in {PKI}/", file.name);
     }
     let path = data_dir.join(name);
     crate::files::create_private_folder(path.parent().context("a file lies in a folder")?)?;
@@ -135,6 +136,16 @@ mod tests {
             let file = AttachedFile { name: name.to_owned(), content: Vec::new() };
             assert!(write(folder.path(), &file).is_err(), "{name:?}");
         }
+    }
+
+    #[test]
+    fn a_backup_can_only_bring_keys_and_settings() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["node/file", "store/identity.json", ".restored/file", "joined.toml", "pki", "pki/..", "pki/a/b"] {
+            let file = AttachedFile { name: name.to_owned(), content: Vec::new() };
+            assert!(write(folder.path(), &file).is_err(), "{name:?}");
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
     #[test]
