@@ -36,7 +36,7 @@ enum Command {
 
 #[derive(Args)]
 struct Save {
-    /// The file to write
+    /// The file to write; not a link, pipe or device
     file: PathBuf,
     /// The data directory of a server or store, running or stopped [default: /var/lib/raftsman or that of deploy/up]
     #[arg(long)]

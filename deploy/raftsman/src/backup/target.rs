@@ -30,8 +30,11 @@ struct Pace {
 }
 
 impl Target {
-    /// Begins a file.
+    /// Begins a file. It may replace only a regular file: the commit would also replace `/dev/null` or the link `/dev/stdout`.
     pub(crate) fn create(path: &Path) -> Result<Self> {
+        if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+            bail!("{} exists and is not a regular file: choose another name for the backup", path.display());
+        }
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
         let part = PathBuf::from(part);
@@ -172,6 +175,19 @@ mod tests {
         std::os::unix::fs::symlink(&other, &part).unwrap();
         assert!(Target::create(&path).is_err());
         assert_eq!(fs::read(&other).unwrap(), b"of another program");
+    }
+
+    #[test]
+    fn a_backup_replaces_only_a_regular_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let [file, link, socket] = ["file", "link", "socket"].map(|name| folder.path().join(name));
+        fs::write(&file, "old").unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        for path in [&link, &socket] {
+            assert!(Target::create(path).is_err(), "{}", path.display());
+        }
+        Target::create(&file).unwrap().commit().unwrap();
     }
 
     #[test]
