@@ -93,6 +93,7 @@ fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin:
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);
     if arguments.initial_cluster.as_deref().is_some_and(|members| members.contains(',')) {
         println!("restore the other members from the same file with --restore-id {origin}");
+        println!("the cluster begins when all members of --initial-cluster have started");
     } else {
         println!("this is a new cluster of one member; for several, restore each with --name and --initial-cluster");
     }

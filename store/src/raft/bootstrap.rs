@@ -11,6 +11,8 @@
 //! therefore come to an end, whichever members are wiped, started or unreachable. The price is that all members must be
 //! reachable once, when the cluster is new; from then on a majority is enough.
 //!
+//! The members of a restored cluster agree in the same way. Repeating a restore gives a member its old id with a new, empty log.
+//!
 //! A member that joins a running cluster takes part once the leader has bound it to its log (`MemberChange::Start`), which happens
 //! once in the life of the member.
 
@@ -28,6 +30,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use self::decision::{Decision, Report, decide};
+use super::RESTORED_POSITION;
 use super::known_committed::KnownCommitted;
 use super::log_store::LogStore;
 use super::peers::Peers;
@@ -65,6 +68,20 @@ pub(crate) enum BootstrapError {
          delete the data directories of all members and start them again"
     )]
     Conflict,
+    /// [`Self::LogLost`] for a restored member.
+    #[error(
+        "this member was restored again after the other members had started with it, or they began without it on an older \
+         release; it must not vote, because writes that it had acknowledged could be lost; the cluster goes on while a \
+         majority of the other members runs: replace this member there (`raftsman member replace`); if they cannot get a \
+         quorum, restore all members again, the first one without --restore-id"
+    )]
+    RestoredAgain,
+    /// [`Self::Conflict`] for a restored member.
+    #[error(
+        "a member was restored again while the restored cluster was being bootstrapped; nothing was stored yet: restore \
+         all members again, the first one without --restore-id"
+    )]
+    RestoreConflict,
     /// The agreement could not be stored.
     #[error("failed to store the agreement to bootstrap: {0}")]
     Storage(#[from] io::Error),
@@ -179,7 +196,9 @@ impl Bootstrap {
                     self.finish();
                     return Ok(());
                 }
+                Decision::LogLost if self.is_restored() => return Err(BootstrapError::RestoredAgain),
                 Decision::LogLost => return Err(BootstrapError::LogLost),
+                Decision::Conflict if self.is_restored() => return Err(BootstrapError::RestoreConflict),
                 Decision::Conflict => return Err(BootstrapError::Conflict),
                 Decision::Wait => {
                     if missing_logged.elapsed() >= MISSING_LOG_INTERVAL {
@@ -263,10 +282,23 @@ impl Bootstrap {
         }
     }
 
+    /// True if this member has the state of a backup, and nothing newer.
+    fn is_restored(&self) -> bool {
+        self.own.state.applied() == Some(RESTORED_POSITION.into())
+    }
+
     fn log_missing(&self, greetings: &[(Target, Option<Greeting>)]) {
         let missing = greetings.iter().filter(|(_, greeting)| greeting.is_none());
         let missing: Vec<String> = missing.map(|(other, _)| other.to_string()).collect();
-        tracing::warn!(?missing, "waiting for all members to bootstrap the cluster");
+        if self.is_restored() {
+            tracing::warn!(
+                ?missing,
+                "waiting for all restored members to start; each needs the same backup, --initial-cluster and --restore-id; \
+                 if one is lost and the cluster has not run since the restore, restore it again with fewer members"
+            );
+        } else {
+            tracing::warn!(?missing, "waiting for all members to bootstrap the cluster");
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use crate::support::*;
 use std::fs;
 use std::path::Path;
 use store::StartError;
-use store::backup::save_stopped;
+use store::backup::{Archive, Origin, restore, save_stopped};
 
 /// Deletes everything in a directory.
 fn wipe(directory: &Path) {
@@ -117,6 +117,86 @@ async fn members_with_directories_of_format_1_reject_a_wiped_member() {
     cluster.start_member(intact).await;
     cluster.leader().await;
     assert_eq!(cluster.client(behind).range(get("key")).await.unwrap().kvs[0].value, "committed");
+}
+
+/// Restores three members from a backup with the key `saved`, and starts none of them.
+async fn restored_cluster() -> (Cluster, Archive, Origin) {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start_single(&folder.path().join("old")).await;
+    put_at(&member.client(), "saved", "value").await;
+    let file = folder.path().join("backup");
+    member.backups().save(Vec::new(), move |_| fs::File::create(file)).await.unwrap();
+    member.shut_down().await;
+    // The archive keeps the file open.
+    let archive = Archive::open(&folder.path().join("backup")).unwrap();
+    let origin = Origin::new(&archive, None).unwrap();
+    let cluster = Cluster::stopped(|_| {});
+    for index in 0..3 {
+        restore(&archive, &cluster.config(index), origin).unwrap();
+    }
+    (cluster, archive, origin)
+}
+
+/// Starts all members of a [`restored_cluster`], and waits until each has applied an entry of the leader.
+async fn start_restored(cluster: &mut Cluster) {
+    for index in 0..3 {
+        cluster.start_member(index).await;
+    }
+    cluster.leader().await;
+    for index in 0..3 {
+        let client = cluster.client(index);
+        let read = eventually("a linearizable read", || async { client.range(get("saved")).await.ok() }).await;
+        assert_eq!(read.kvs[0].value, "value");
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_is_restored_again_does_not_help_to_elect_a_leader_that_lacks_a_committed_write() {
+    let (mut cluster, archive, origin) = restored_cluster().await;
+    start_restored(&mut cluster).await;
+    let (wiped, behind, intact) = wipe_one_of_two_members_with_a_write(&mut cluster).await;
+    restore(&archive, &cluster.config(wiped), origin).unwrap();
+    for index in [wiped, behind] {
+        cluster.start_member(index).await;
+    }
+    let reason = error_of_wiped_member(&cluster, wiped, behind).await;
+    assert!(reason.contains("restored again") && reason.contains("member replace"), "{reason}");
+    cluster.stop_member(wiped).await;
+    cluster.start_member(intact).await;
+    cluster.leader().await;
+    assert_eq!(cluster.client(behind).range(get("key")).await.unwrap().kvs[0].value, "committed");
+}
+
+#[tokio::test]
+async fn members_can_be_restarted_or_restored_again_until_all_have_started() {
+    let (mut cluster, archive, origin) = restored_cluster().await;
+    for index in 0..2 {
+        cluster.start_member(index).await;
+    }
+    for index in 0..2 {
+        cluster.stop_member(index).await;
+    }
+    wipe(cluster.directory(1));
+    restore(&archive, &cluster.config(1), origin).unwrap();
+    start_restored(&mut cluster).await;
+}
+
+/// Restored members of older releases made no agreement.
+#[tokio::test]
+async fn a_majority_is_enough_for_a_restored_cluster_that_has_run_without_an_agreement() {
+    let (mut cluster, ..) = restored_cluster().await;
+    start_restored(&mut cluster).await;
+    for index in 0..3 {
+        cluster.stop_member(index).await;
+        let path = cluster.directory(index).join("identity.json");
+        let mut identity: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        identity.as_object_mut().unwrap().retain(|name, _| name != "bootstrap");
+        fs::write(&path, identity.to_string()).unwrap();
+    }
+    cluster.start_member(0).await;
+    cluster.start_member(1).await;
+    let leader = cluster.leader().await;
+    put_at(&cluster.client(leader), "key", "value").await;
 }
 
 #[tokio::test]

@@ -349,7 +349,7 @@ impl Cluster {
         self.try_start_member(index).await.unwrap();
     }
 
-    pub(crate) async fn try_start_member(&mut self, index: usize) -> Result<(), StartError> {
+    pub(crate) fn config(&self, index: usize) -> Config {
         let mut config = single(self.directories[index].path());
         config.name = format!("m{index}");
         config.joins_existing_cluster = index >= self.initial;
@@ -359,6 +359,11 @@ impl Cluster {
         config.election_timeout = Duration::from_millis(300);
         config.transport = Some(Arc::new(Link { net: Arc::clone(&self.net), own: OnceLock::new() }));
         (self.adjust)(&mut config);
+        config
+    }
+
+    pub(crate) async fn try_start_member(&mut self, index: usize) -> Result<(), StartError> {
+        let config = self.config(index);
         self.supervisors[index] = daemon::Supervisor::new();
         let member = start(config, &self.supervisors[index]).await?;
         self.net.ids.lock().insert(peer_url(index), member.status().identity.member_id);

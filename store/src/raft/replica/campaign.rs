@@ -8,11 +8,12 @@ use super::Replica;
 
 impl Replica {
     /// False while this member is paused or suspended: a leader must write its log, and its state determines what clients get.
+    /// Also false until the bootstrap is done: a restored member is a voter from its first start, and a candidate votes for itself.
     pub(crate) fn may_campaign(&self) -> bool {
-        !self.is_paused() && !self.state.is_suspended()
+        self.bootstrap.is_done() && !self.is_paused() && !self.state.is_suspended()
     }
 
-    /// Enables or disables elections after a timeout. Must be called after each change of a pause or a suspension.
+    /// Enables or disables elections after a timeout. Must be called after each change of [`Self::may_campaign`].
     ///
     /// openraft ignores this setting for a triggered election and for a transfer of the leadership.
     pub(super) fn update_elections(&self) {

@@ -236,6 +236,7 @@ impl Replica {
                 match self.send_change(&target, &change, true, deadline).await {
                     Ok(_) => {
                         self.bootstrap.finish();
+                        self.update_elections();
                         return Ok(());
                     }
                     // A leader that is cut off from the others does not know the members that were added since.

@@ -15,6 +15,7 @@ use crate::identity;
 use crate::lease::Lessor;
 use crate::metrics::Metrics;
 use crate::peer::{Target, Transport};
+use crate::raft::RESTORED_POSITION;
 use crate::raft::bootstrap::{Bootstrap, Described};
 use crate::raft::budget::Budget;
 use crate::raft::checkpoints::Checkpoints;
@@ -61,8 +62,11 @@ impl PreparedReplica {
             applied_index: state.applied().map(|id| id.index),
         })?;
         TooOld::check(state.cluster_version(), config.supported_version)?;
-        let took_part = !log.is_empty() || state.applied().is_some();
-        let (members, peers) = members(config, &identity_file, &state, took_part)?;
+        let is_new = log.is_empty() && state.applied().is_none();
+        let is_just_restored =
+            log.vote().is_none() && log.last().max(state.applied()) == Some(RESTORED_POSITION.into());
+        let took_part = !is_new && !is_just_restored;
+        let (members, peers) = members(config, &identity_file, &state, is_new)?;
         let state = Arc::new(state);
         let known_committed = KnownCommitted::default();
         let is_alone = members.len() == 1 && identity_file.joined().is_none();
@@ -162,19 +166,19 @@ impl PreparedReplica {
     }
 }
 
-/// The members that this one begins with, by id, and their addresses. Once it has taken part in consensus, they are those that
-/// it has stored, and not those of the configuration.
+/// The members that this one begins with, by id, and their addresses. Once it was restored or has taken part in consensus, they
+/// are those that it has stored, and not those of the configuration.
 fn members(
     config: &Config,
     file: &IdentityFile,
     state: &State,
-    took_part: bool,
+    is_new: bool,
 ) -> Result<(BTreeMap<u64, Node>, Peers), StartError> {
     let peers = Peers::new(file.identity().member_id);
     let stored = state.position().membership;
     if let Some(joined) = file.joined() {
         peers.set_targets(joined.others.into_iter().map(|(id, urls)| Target { id, urls }).collect());
-    } else if !took_part {
+    } else if is_new {
         file.check_new(config)?;
     }
     let members: BTreeMap<u64, Node> = match stored.nodes().next() {

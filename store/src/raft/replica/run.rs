@@ -81,6 +81,7 @@ impl Replica {
             return self.join().await;
         }
         self.bootstrap.run(&*self.transport).await.map_err(|error| error.to_string())?;
+        self.update_elections();
         self.begin(members).await?;
         // Report it to the others, so that they need not wait for their next round.
         self.bootstrap.greet(&*self.transport).await;
