@@ -7,7 +7,7 @@ mod staging;
 
 use crate::backup::{SETTINGS_FILE, attached, warn_if_keys_are_lacking, warn_if_unconfirmed};
 use crate::config;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 pub(crate) use staging::{Staging, finish};
 use std::path::PathBuf;
@@ -42,6 +42,14 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let initial_cluster = arguments.initial_cluster.as_deref();
+    let members = initial_cluster.map(config::parse_cluster).transpose()?.unwrap_or_default();
+    // A member with several URLs has several entries.
+    let is_alone = members.iter().all(|(name, _)| *name == members[0].0);
+    if is_alone && arguments.restore_id.is_some() {
+        // It starts without an agreement, so members that joined after an earlier restore with this id could not reject it.
+        bail!("--restore-id needs several members in --initial-cluster: name all of them, or omit --restore-id");
+    }
     let staging = Staging::begin(&arguments.data_dir)?;
     let archive = Archive::open(&arguments.file)?;
     let files = archive.files()?;
@@ -50,8 +58,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let settings = settings.map(|file| settings::Settings::parse(&file.content)).transpose()?;
     let is_server = settings.is_some();
     let name = arguments.name.clone().or_else(|| settings.as_ref()?.name()).unwrap_or_else(|| "default".to_owned());
-    let initial_cluster = arguments.initial_cluster.as_deref();
-    let members = initial_cluster.map(config::parse_cluster).transpose()?.unwrap_or_default();
     let store_dir = if is_server { staging.path().join("store") } else { staging.path().to_owned() };
     let store_config = store::Config {
         name: name.clone(),
@@ -79,19 +85,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
     warn_if_keys_are_lacking(&files);
-    report(arguments, &archive, &restored, origin, is_server);
+    report(arguments, &archive, &restored, (!is_alone).then_some(origin), is_server);
     if let Some(warning) = warning {
         eprintln!("warning: {}: {warning}", arguments.data_dir.join(SETTINGS_FILE).display());
     }
     Ok(())
 }
 
-fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin: Origin, is_server: bool) {
+/// Prints the result and the next steps. `origin` is set if there are other members to restore.
+fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin: Option<Origin>, is_server: bool) {
     warn_if_unconfirmed(archive);
     let dir = arguments.data_dir.display();
     println!("restored {} keys of revision {} to {dir}", restored.keys, archive.revision());
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);
-    if arguments.initial_cluster.as_deref().is_some_and(|members| members.contains(',')) {
+    if let Some(origin) = origin {
         println!("restore the other members from the same file with --restore-id {origin}");
         println!("the cluster begins when all members of --initial-cluster have started");
     } else {
@@ -131,5 +138,26 @@ mod tests {
         run(&["restore"], [&backup, &new]);
         assert!(new.join("store").is_dir());
         assert!(new.join(SETTINGS_FILE).is_file());
+    }
+
+    #[test]
+    fn the_only_member_of_a_cluster_cannot_reuse_a_restore_id() {
+        let folder = tempfile::tempdir().unwrap();
+        for (members, is_rejected) in
+            [(None, true), (Some("a=http://a:1,a=http://a:2"), true), (Some("a=http://a:1,b=http://b:1"), false)]
+        {
+            let arguments = Arguments {
+                file: folder.path().join("missing"),
+                data_dir: folder.path().join("new"),
+                name: None,
+                initial_cluster: members.map(str::to_owned),
+                initial_cluster_token: String::new(),
+                initial_advertise_peer_urls: None,
+                restore_id: Some("1-1".parse().unwrap()),
+                bump_revision: None,
+            };
+            let error = super::run(&arguments).unwrap_err().to_string();
+            assert_eq!(error.contains("--restore-id"), is_rejected, "{members:?}: {error}");
+        }
     }
 }
