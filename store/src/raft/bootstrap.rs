@@ -11,7 +11,7 @@
 //! therefore come to an end, whichever members are wiped, started or unreachable. The price is that all members must be
 //! reachable once, when the cluster is new; from then on a majority is enough.
 //!
-//! The members of a restored cluster agree in the same way. Repeating a restore gives a member its old id with a new, empty log.
+//! The members of a restored cluster agree in the same way, because a repeated restore gives a member its old id with an empty log.
 //!
 //! A member that joins a running cluster takes part once the leader has bound it to its log (`MemberChange::Start`), which happens
 //! once in the life of the member.
@@ -72,8 +72,9 @@ pub(crate) enum BootstrapError {
     #[error(
         "this member was restored again after the other members had started with it, or they began without it on an older \
          release; it must not vote, because writes that it had acknowledged could be lost; the cluster goes on while a \
-         majority of the other members runs: replace this member there (`raftsman member replace`); if they cannot get a \
-         quorum, restore all members again, the first one without --restore-id"
+         majority of the other members runs: replace this member there (`raftsman member replace`); without a majority, \
+         keep the writes since the restore with `raftsman member reset` on another member, or restore all members again, \
+         the first one without --restore-id"
     )]
     RestoredAgain,
     /// [`Self::Conflict`] for a restored member.
@@ -294,7 +295,7 @@ impl Bootstrap {
             tracing::warn!(
                 ?missing,
                 "waiting for all restored members to start; each needs the same backup, --initial-cluster and --restore-id; \
-                 if one is lost and the cluster has not run since the restore, restore it again with fewer members"
+                 if one is lost and the cluster has not run since the restore, restore the others again without it"
             );
         } else {
             tracing::warn!(?missing, "waiting for all members to bootstrap the cluster");

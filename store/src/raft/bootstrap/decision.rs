@@ -1,4 +1,4 @@
-//! The decisions of a member that has an empty log, as a function of what the members reported.
+//! The decisions of a new or restored member, which has an empty log, as a function of what the members reported.
 
 use std::collections::BTreeMap;
 

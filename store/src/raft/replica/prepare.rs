@@ -63,6 +63,7 @@ impl PreparedReplica {
         })?;
         TooOld::check(state.cluster_version(), config.supported_version)?;
         let is_new = log.is_empty() && state.applied().is_none();
+        // A restore sets the position, but stores no vote. A member stores one before it votes or accepts an entry.
         let is_just_restored =
             log.vote().is_none() && log.last().max(state.applied()) == Some(RESTORED_POSITION.into());
         let took_part = !is_new && !is_just_restored;
