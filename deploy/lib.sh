@@ -65,7 +65,7 @@ need_packages() {
 }
 
 build_packages=(build-essential libclang-dev clang pkg-config ca-certificates cmake git)
-node_packages=(containerd runc containernetworking-plugins iproute2 iptables nftables kmod busybox-static)
+node_packages=(containerd runc containernetworking-plugins iproute2 iptables nftables kmod busybox-static tzdata)
 
 need_cargo() {
     command -v cargo >/dev/null || { [ -f "$HOME/.cargo/env" ] && . "$HOME/.cargo/env"; }
