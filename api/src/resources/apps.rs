@@ -17,14 +17,17 @@ use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// Validates `replicas`, `selector` and `template`, which Deployments and ReplicaSets have in common.
-fn validate_replicated(spec: &Value, path: &Path, errors: &mut ErrorList) {
+/// Validates `replicas`, `selector` and `template`, which Deployments and ReplicaSets have in common. `old` is the stored spec.
+fn validate_replicated(spec: &Value, old: Option<&Value>, path: &Path, errors: &mut ErrorList) {
     check::not_negative(int(spec, "replicas").unwrap_or(0), &path.child("replicas"), errors);
     let selector_path = path.child("selector");
     validate_selector(spec, "deployment", &selector_path, errors);
+    let stored = old.map(|old| &old["template"]);
     match LabelSelector::from_object(Some(&spec["selector"])) {
         // An absent selector matches nothing, so it does not match the template's labels either.
-        Ok(parsed) => validate_template(&spec["template"], &parsed, "ReplicaSet", &path.child("template"), errors),
+        Ok(parsed) => {
+            validate_template(&spec["template"], stored, &parsed, "ReplicaSet", &path.child("template"), errors)
+        }
         Err(_) => errors.push(check::selector_error(&spec["selector"], "invalid label selector", &selector_path)),
     }
 }
@@ -122,4 +125,49 @@ pub(crate) fn replicas_row(object: &Value, now: Timestamp, selector: String) -> 
         images,
         selector.into(),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{daemon_set::DaemonSet, deployment::Deployment, replica_set::ReplicaSet};
+    use crate::registry::strategy::Strategy;
+    use crate::resources::testing::{created, errors_of, merged, messages, updated};
+    use serde_json::{Value, json};
+
+    const KINDS: [&dyn Strategy; 3] = [&Deployment, &ReplicaSet, &DaemonSet];
+
+    fn workload(selector: &Value, container: &Value) -> Value {
+        let container = merged(&json!({"name": "a", "image": "x:1"}), container);
+        let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}});
+        json!({"metadata": {"name": "web"}, "spec": {"selector": selector, "template": template}})
+    }
+
+    fn update_errors(kind: &dyn Strategy, old: &Value, patch: &Value) -> Vec<String> {
+        messages(kind.validate_update(&updated(kind, merged(old, patch), old), old))
+    }
+
+    #[test]
+    fn an_update_may_keep_a_template_that_is_older_than_a_rule() {
+        let selector = json!({"matchLabels": {"app": "web"}});
+        let part_of_a_page = json!({"resources": {"limits": {"cpu": "1", "hugepages-2Mi": "3Mi"}}});
+        for kind in KINDS {
+            let object = workload(&selector, &part_of_a_page);
+            assert_eq!(errors_of(kind, object.clone()).len(), 1);
+            let old = created(kind, object);
+            assert_eq!(update_errors(kind, &old, &json!({"spec": {"minReadySeconds": 1}})), [""; 0]);
+
+            let valid = created(kind, workload(&selector, &json!({})));
+            let empty_hook = workload(&selector, &json!({"lifecycle": {"preStop": {}}}));
+            assert_eq!(update_errors(kind, &valid, &empty_hook).len(), 1);
+        }
+    }
+
+    #[test]
+    fn an_update_of_a_daemon_set_may_keep_an_invalid_value_in_its_selector() {
+        let selector = json!({"matchExpressions": [{"key": "app", "operator": "NotIn", "values": ["a b"]}]});
+        let object = workload(&selector, &json!({}));
+        assert_eq!(errors_of(&DaemonSet, object.clone()).len(), 1);
+        let old = created(&DaemonSet, object);
+        assert_eq!(update_errors(&DaemonSet, &old, &json!({"spec": {"minReadySeconds": 1}})), [""; 0]);
+    }
 }

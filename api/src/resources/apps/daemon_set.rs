@@ -4,8 +4,8 @@ use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, kee
 use crate::resources::apps::{validate_collisions, validate_counters, validate_not_empty};
 use crate::resources::core::pod::warnings;
 use crate::resources::lifecycle::{set_generation, update_with_status};
-use crate::resources::pod_spec::template::{validate_endless, validate_selected};
-use crate::resources::pod_spec::{default_template, validate_template_spec};
+use crate::resources::pod_spec::default_template;
+use crate::resources::pod_spec::template::{validate_changed_template, validate_endless, validate_selected};
 use crate::resources::value::{
     annotation, child, default_absent, default_zero, existing_mut, has, int, name, same, set, text,
 };
@@ -70,32 +70,13 @@ impl Strategy for DaemonSet {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        let (spec, path) = (&object["spec"], Path::root("spec"));
-        let (selector, selector_path) = (&spec["selector"], path.child("selector"));
-        let (template, template_path) = (&spec["template"], path.child("template"));
-        check::label_selector(selector, &selector_path, &mut errors);
-        if let Ok(parsed) = LabelSelector::from_object(Some(selector)) {
-            validate_selected(template, &parsed, &template_path, &mut errors);
-        }
-        if has(spec, "selector") {
-            validate_not_empty(selector, "daemonset", &selector_path, &mut errors);
-        }
-        validate_template_spec(template, &template_path, &mut errors);
-        validate_endless(template, "DaemonSet", &template_path, &mut errors);
-        check::not_negative(int(spec, "minReadySeconds").unwrap_or(0), &path.child("minReadySeconds"), &mut errors);
-        let generation = template_generation(object);
-        check::not_negative(generation, &path.child("templateGeneration"), &mut errors);
-        validate_strategy(&spec["updateStrategy"], &path.child("updateStrategy"), &mut errors);
-        let limit = int(spec, "revisionHistoryLimit").unwrap_or(0);
-        check::not_negative(limit, &path.child("revisionHistoryLimit"), &mut errors);
-        errors
+        validate(object, None)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         check::immutable_selector(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
-        errors.append(self.validate(new));
+        errors.append(validate(new, Some(&old["spec"])));
         errors
     }
 
@@ -167,6 +148,30 @@ impl Strategy for DaemonSet {
             cells::selector(&spec["selector"]).into(),
         ]
     }
+}
+
+/// `old` is the stored spec, or `None` for a create.
+fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
+    let mut errors = ErrorList::new();
+    let (spec, path) = (&object["spec"], Path::root("spec"));
+    let (selector, selector_path) = (&spec["selector"], path.child("selector"));
+    let (template, template_path) = (&spec["template"], path.child("template"));
+    check::label_selector_update(selector, old.map(|old| &old["selector"]), &selector_path, &mut errors);
+    if let Ok(parsed) = LabelSelector::from_object(Some(selector)) {
+        validate_selected(template, &parsed, &template_path, &mut errors);
+    }
+    if has(spec, "selector") {
+        validate_not_empty(selector, "daemonset", &selector_path, &mut errors);
+    }
+    validate_changed_template(template, old.map(|old| &old["template"]), &template_path, &mut errors);
+    validate_endless(template, "DaemonSet", &template_path, &mut errors);
+    check::not_negative(int(spec, "minReadySeconds").unwrap_or(0), &path.child("minReadySeconds"), &mut errors);
+    let generation = template_generation(object);
+    check::not_negative(generation, &path.child("templateGeneration"), &mut errors);
+    validate_strategy(&spec["updateStrategy"], &path.child("updateStrategy"), &mut errors);
+    let limit = int(spec, "revisionHistoryLimit").unwrap_or(0);
+    check::not_negative(limit, &path.child("revisionHistoryLimit"), &mut errors);
+    errors
 }
 
 /// The number of changes of the template; 0 if the object is new.

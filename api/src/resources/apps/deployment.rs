@@ -69,24 +69,11 @@ impl Strategy for Deployment {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        let (spec, path) = (&object["spec"], Path::root("spec"));
-        validate_replicated(spec, &path, &mut errors);
-        validate_strategy(&spec["strategy"], &path.child("strategy"), &mut errors);
-        for key in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
-            check::not_negative(int(spec, key).unwrap_or(0), &path.child(key), &mut errors);
-        }
-        if let Some(deadline) = int(spec, "progressDeadlineSeconds")
-            && deadline <= int(spec, "minReadySeconds").unwrap_or(0)
-        {
-            let text = "must be greater than minReadySeconds";
-            errors.push(Error::invalid(&path.child("progressDeadlineSeconds"), deadline, text));
-        }
-        errors
+        validate(object, None)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        let mut errors = self.validate(new);
+        let mut errors = validate(new, Some(&old["spec"]));
         check::immutable_selector(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
         errors
     }
@@ -166,6 +153,24 @@ impl Strategy for Deployment {
     fn scale_selector(&self, object: &Value) -> Option<String> {
         LabelSelector::from_object(Some(&object["spec"]["selector"])).ok().map(|selector| selector.to_string())
     }
+}
+
+/// `old` is the stored spec, or `None` for a create.
+fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
+    let mut errors = ErrorList::new();
+    let (spec, path) = (&object["spec"], Path::root("spec"));
+    validate_replicated(spec, old, &path, &mut errors);
+    validate_strategy(&spec["strategy"], &path.child("strategy"), &mut errors);
+    for key in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
+        check::not_negative(int(spec, key).unwrap_or(0), &path.child(key), &mut errors);
+    }
+    if let Some(deadline) = int(spec, "progressDeadlineSeconds")
+        && deadline <= int(spec, "minReadySeconds").unwrap_or(0)
+    {
+        let text = "must be greater than minReadySeconds";
+        errors.push(Error::invalid(&path.child("progressDeadlineSeconds"), deadline, text));
+    }
+    errors
 }
 
 fn validate_strategy(strategy: &Value, path: &Path, errors: &mut ErrorList) {

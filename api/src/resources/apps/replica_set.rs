@@ -57,16 +57,11 @@ impl Strategy for ReplicaSet {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        let (spec, path) = (&object["spec"], Path::root("spec"));
-        let seconds = int(spec, "minReadySeconds").unwrap_or(0);
-        check::not_negative(seconds, &path.child("minReadySeconds"), &mut errors);
-        validate_replicated(spec, &path, &mut errors);
-        errors
+        validate(object, None)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        let mut errors = self.validate(new);
+        let mut errors = validate(new, Some(&old["spec"]));
         check::immutable_selector(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
         errors
     }
@@ -102,6 +97,16 @@ impl Strategy for ReplicaSet {
     fn scale_selector(&self, object: &Value) -> Option<String> {
         LabelSelector::from_object(Some(&object["spec"]["selector"])).ok().map(|selector| selector.to_string())
     }
+}
+
+/// `old` is the stored spec, or `None` for a create.
+fn validate(object: &Value, old: Option<&Value>) -> ErrorList {
+    let mut errors = ErrorList::new();
+    let (spec, path) = (&object["spec"], Path::root("spec"));
+    let seconds = int(spec, "minReadySeconds").unwrap_or(0);
+    check::not_negative(seconds, &path.child("minReadySeconds"), &mut errors);
+    validate_replicated(spec, old, &path, &mut errors);
+    errors
 }
 
 #[cfg(test)]

@@ -28,13 +28,14 @@ pub(crate) fn default_template_of(owner: &mut Value) {
 /// Validates the template of a workload that keeps its pods running. Messages contain `kind`.
 pub(crate) fn validate_template(
     template: &Value,
+    old: Option<&Value>,
     selector: &LabelSelector,
     kind: &str,
     path: &Path,
     errors: &mut ErrorList,
 ) {
     validate_selected(template, selector, path, errors);
-    validate_template_spec(template, path, errors);
+    validate_changed_template(template, old, path, errors);
     validate_endless(template, kind, path, errors);
 }
 
@@ -44,6 +45,15 @@ pub(crate) fn validate_selected(template: &Value, selector: &LabelSelector, path
     if !check::selects(selector, labels) {
         let path = path.child("metadata").child("labels");
         errors.push(Error::invalid(&path, labels.clone(), "`selector` does not match template `labels`"));
+    }
+}
+
+/// Validates a template unless it equals the stored one, `old`. An imported workload can be older than a rule, and must still accept
+/// a new number of replicas and the removal of its finalizers.
+pub(crate) fn validate_changed_template(template: &Value, old: Option<&Value>, path: &Path, errors: &mut ErrorList) {
+    // The comparison is exact, because an added empty struct, such as `preStop: {}`, can be invalid.
+    if old != Some(template) {
+        validate_template_spec(template, path, errors);
     }
 }
 
