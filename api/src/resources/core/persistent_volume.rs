@@ -62,17 +62,11 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = ErrorList::new();
-        validate_spec(&object["spec"], name(object), false, &Path::root("spec"), &mut errors);
-        if annotation(object, MOUNT_OPTIONS).is_some() && !sources::are_mounted_with_options(&object["spec"]) {
-            let text = "may not specify mount options for this volume type";
-            errors.push(Error::forbidden(&Path::of(&["metadata", "annotations", MOUNT_OPTIONS]), text));
-        }
-        errors
+        validate(object, &Value::Null)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        let mut errors = self.validate(new);
+        let mut errors = validate(new, &old["spec"]);
         let (spec, stored) = (&new["spec"], &old["spec"]);
         validate_same_source(spec, stored, &mut errors);
         check::immutable(&spec["volumeMode"], &stored["volumeMode"], &Path::root("volumeMode"), &mut errors);
@@ -192,8 +186,26 @@ pub(super) fn validate_access_modes(spec: &Value, path: &Path, errors: &mut Erro
     }
 }
 
+/// `old` is the stored spec, or null for a create.
+fn validate(object: &Value, old: &Value) -> ErrorList {
+    let mut errors = ErrorList::new();
+    validate_spec(&object["spec"], old, name(object), false, &Path::root("spec"), &mut errors);
+    if annotation(object, MOUNT_OPTIONS).is_some() && !sources::are_mounted_with_options(&object["spec"]) {
+        let text = "may not specify mount options for this volume type";
+        errors.push(Error::forbidden(&Path::of(&["metadata", "annotations", MOUNT_OPTIONS]), text));
+    }
+    errors
+}
+
 /// Validates the spec of a volume. `is_inline` is true for the spec in a VolumeAttachment, which must be a CSI volume.
-pub(crate) fn validate_spec(spec: &Value, name: &str, is_inline: bool, path: &Path, errors: &mut ErrorList) {
+pub(crate) fn validate_spec(
+    spec: &Value,
+    old: &Value,
+    name: &str,
+    is_inline: bool,
+    path: &Path,
+    errors: &mut ErrorList,
+) {
     const INLINE: &str = "may not be specified in the context of inline volumes";
     if is_inline {
         for key in ["claimRef", "capacity"].into_iter().filter(|key| has(spec, key)) {
@@ -223,7 +235,8 @@ pub(crate) fn validate_spec(spec: &Value, name: &str, is_inline: bool, path: &Pa
             errors.push(Error::forbidden(&path, INLINE));
         } else if required.is_null() {
             errors.push(Error::required(&path.child("required"), "must specify required node constraints"));
-        } else {
+        } else if !has(old, "nodeAffinity") {
+            // A stored affinity is immutable, and that of an imported volume can have invalid label values.
             validate_node_selector(required, &path.child("required"), errors);
         }
     }

@@ -124,7 +124,7 @@ fn validate_source(source: &Value, path: &Path, errors: &mut ErrorList) {
         }
         (None, true) => {
             let path = path.child("inlineVolumeSpec");
-            persistent_volume::validate_spec(&source["inlineVolumeSpec"], "", true, &path, errors);
+            persistent_volume::validate_spec(&source["inlineVolumeSpec"], &Value::Null, "", true, &path, errors);
         }
         _ => {}
     }

@@ -136,3 +136,18 @@ fn deprecated_settings_cause_warnings() {
         ]
     );
 }
+
+#[test]
+fn an_update_may_keep_an_invalid_value_in_the_node_affinity() {
+    let mut invalid = affinity("zone");
+    invalid["required"]["nodeSelectorTerms"][0]["matchExpressions"][0]["values"] = json!(["a b"]);
+    let with_affinity = volume(json!({"nodeAffinity": invalid}));
+    assert_eq!(errors_of(&PersistentVolume, with_affinity.clone()).len(), 1);
+    let change = |old: Value| {
+        let old = created(&PersistentVolume, old);
+        let new = merged(&with_affinity, &json!({"spec": {"claimRef": {"namespace": "shop", "name": "data"}}}));
+        messages(PersistentVolume.validate_update(&updated(&PersistentVolume, new, &old), &old))
+    };
+    assert_eq!(change(with_affinity.clone()), [""; 0]);
+    assert_eq!(change(volume(json!({}))).len(), 1);
+}
