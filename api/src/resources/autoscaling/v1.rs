@@ -234,7 +234,8 @@ fn cpu_percent(metric: &Value, part: &str) -> Option<i64> {
     int(&resource[part], "averageUtilization").filter(|_| is_cpu)
 }
 
-fn drop_annotations(object: &mut Value) {
+/// Removes the annotations that stand for fields of v2.
+pub(super) fn drop_annotations(object: &mut Value) {
     let Some(metadata) = existing_mut(object, "metadata") else { return };
     if let Some(annotations) = existing_mut(metadata, "annotations") {
         [METRICS, CURRENT_METRICS, BEHAVIOR, CONDITIONS].iter().for_each(|key| remove(annotations, key));

@@ -3,6 +3,7 @@
 mod columns;
 mod metrics;
 
+use super::v1;
 use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource};
 use crate::resources::check;
 use crate::resources::lifecycle::{set_generation, update_with_status};
@@ -39,6 +40,7 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn default(&self, object: &mut Value) {
+        v1::drop_annotations(object);
         if let Some(status) = existing_mut(object, "status") {
             default_status(status);
         }

@@ -99,3 +99,10 @@ fn a_row_shows_nil_for_a_status_with_another_kind_of_value() {
     let shown = row(&HorizontalPodAutoscaler, &object, "2026-01-01T00:00:07Z");
     assert!(shown.contains("<nil>/5, <unknown>/5 (avg)"), "{shown}");
 }
+
+#[test]
+fn the_annotations_of_v1_are_not_stored() {
+    let mut object = autoscaler(json!({}));
+    object["metadata"]["annotations"] = json!({"autoscaling.alpha.kubernetes.io/conditions": "[]", "a": "b"});
+    assert_eq!(created(&HorizontalPodAutoscaler, object)["metadata"]["annotations"], json!({"a": "b"}));
+}
