@@ -280,12 +280,12 @@ pub async fn check(
         (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
             storage::check_resize(registry, kind, new, old).await?
         }
-        (("", "pods"), Some(old), Some("resize")) => {
+        (("", "pods"), Some(old), Some("resize")) if meta::generation(new) != meta::generation(old) => {
             if has(Plugin::NodeDeclaredFeatureValidator) {
                 declared_features::check(registry, kind, cx, new, old).await?;
             }
             if has(Plugin::PodResizeValidator) {
-                pod_resize::check(registry, kind, cx, new, old).await?;
+                pod_resize::check(registry, kind, cx, new).await?;
             }
         }
         _ => {}

@@ -7,15 +7,9 @@ use api_machinery::status::{Cause, Status, reason};
 use api_machinery::{amounts, meta, value};
 use serde_json::Value;
 
-pub(super) async fn check(
-    registry: &Registry,
-    kind: &Kind,
-    cx: &Cx<'_>,
-    new: &Value,
-    old: &Value,
-) -> Result<(), Status> {
+pub(super) async fn check(registry: &Registry, kind: &Kind, cx: &Cx<'_>, new: &Value) -> Result<(), Status> {
     let name = value::str_or_empty(new, &["spec", "nodeName"]);
-    if name.is_empty() || new["spec"] == old["spec"] {
+    if name.is_empty() {
         return Ok(());
     }
     let forbidden = |why: String| Status::forbidden(kind.resource(), meta::name(new), why);

@@ -2,7 +2,8 @@
 
 use super::is_true;
 use crate::resources::check;
-use crate::resources::value::{align_amounts, child, existing_mut, flag, has, int, items_mut, keep, list, text};
+use crate::resources::pod_spec::amounts::align_pod_amounts;
+use crate::resources::value::{child, existing_mut, flag, has, int, items_mut, keep, list, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 
@@ -69,14 +70,4 @@ fn validate_template(new: &Value, old: &Value, path: &Path, errors: &mut ErrorLi
         }
     }
     check::immutable_shown(&template["spec"], spec, "PodSpec", &path.child("template.spec"), errors);
-}
-
-/// Applies [`align_amounts`] to a pod spec and its containers.
-fn align_pod_amounts(spec: &mut Value, other: &Value) {
-    align_amounts(spec, other);
-    for key in ["containers", "initContainers"] {
-        for (container, theirs) in items_mut(spec, key).zip(list(other, key)) {
-            align_amounts(container, theirs);
-        }
-    }
 }
