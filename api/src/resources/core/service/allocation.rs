@@ -215,8 +215,8 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Allocates node ports. Ports with the same number but different protocols share one. As in kube-apiserver, only
-    /// an update can give one node port to ports with different numbers.
+    /// Allocates node ports. As in kube-apiserver, ports with the same number but different protocols get the same one only
+    /// in a create, and only an update can request one node port for ports with different numbers.
     async fn claim_node_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), Status> {
         let all = needs_node_ports(spec);
         let mut claimed: BTreeSet<u16> = traffic_ports_of(old).collect();
@@ -231,7 +231,8 @@ impl Write<'_> {
         for index in 0..count {
             let port = &spec["ports"][index];
             let service_port = int(port, "port").unwrap_or(0);
-            let number = match node_port(port).or_else(|| shared.get(&service_port).copied()) {
+            let of_other_protocol = shared.get(&service_port).copied().filter(|_| old.is_null());
+            let number = match node_port(port).or(of_other_protocol) {
                 Some(number) if node_port(port).is_some() || all => number,
                 None if all => {
                     let number = self.claim_any_port().await?;

@@ -568,3 +568,12 @@ async fn an_update_that_deletes_a_service_keeps_none_of_its_node_ports() {
     services.create("b", with_port("10.96.0.7", 30_000)).await;
     services.create("c", with_port("10.96.0.8", 30_001)).await;
 }
+
+#[tokio::test]
+async fn a_protocol_that_an_update_adds_gets_its_own_node_port() {
+    let services = Services::start("10.96.0.0/24").await;
+    let tcp = json!({"name": "tcp", "port": 53, "nodePort": 30_000});
+    services.create("dns", json!({"type": "NodePort", "ports": [tcp]})).await;
+    let spec = services.merge("dns", json!({"ports": [tcp, {"name": "udp", "port": 53, "protocol": "UDP"}]})).await;
+    assert_eq!((node_port(&spec, 0), node_port(&spec, 1)), (30_000, 30_001));
+}
