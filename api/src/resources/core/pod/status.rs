@@ -152,17 +152,20 @@ fn validate_id(id: &Value, path: &Path, errors: &mut ErrorList) {
     }
 }
 
-/// Rejects transitions of terminated containers to other states, unless the pod or the container allows a restart.
+/// Rejects transitions of terminated containers to other states, unless a restart is allowed. The policy of a container
+/// overrides that of the pod.
 fn validate_restarts(status: &Value, old: &Value, errors: &mut ErrorList) {
     let spec = &old["spec"];
     let containers = list(spec, "containers").iter().chain(list(spec, "initContainers"));
+    let always_restart = text(spec, "restartPolicy") == "Always"
+        && containers.clone().all(|container| matches!(text(container, "restartPolicy"), "" | "Always"));
     let mut rules = containers.flat_map(|container| list(container, "restartPolicyRules"));
-    if text(spec, "restartPolicy") != "Always" && !rules.any(|rule| rule["action"] == "RestartAllContainers") {
+    if !always_restart && !rules.any(|rule| rule["action"] == "RestartAllContainers") {
         for (key, statuses) in [("containers", "containerStatuses"), ("initContainers", "initContainerStatuses")] {
             let containers = by_text(spec, key, "name");
             let restarts = |name: &str, code: i64| {
-                restarts_after(spec, code)
-                    || containers.get(name).is_some_and(|container| restarts_after(container, code))
+                let with_policy = containers.get(name).copied().filter(|container| has(container, "restartPolicy"));
+                restarts_after(with_policy.unwrap_or(spec), code)
             };
             validate_transitions(statuses, restarts, status, &old["status"], errors);
         }
@@ -311,6 +314,20 @@ mod tests {
                 let errors = validate(&pod(json!({"running": {}})), &pod(json!({"terminated": {"exitCode": code}})));
                 assert_eq!(errors.is_empty(), wanted, "{key}: {container}, exit code {code}");
             }
+        }
+    }
+
+    #[test]
+    fn the_restart_policy_of_a_container_overrides_that_of_the_pod() {
+        for policy in ["Always", "OnFailure"] {
+            let containers = json!([{"name": "a", "restartPolicy": "Never"}, {"name": "b"}]);
+            let pod = |state: Value| {
+                json!({"spec": {"restartPolicy": policy, "containers": containers},
+                    "status": {"containerStatuses": [{"name": "a", "state": state}, {"name": "b", "state": state}]}})
+            };
+            let errors = validate(&pod(json!({"running": {}})), &pod(json!({"terminated": {"exitCode": 1}})));
+            let want = "status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state";
+            assert_eq!(messages(errors), [want], "{policy}");
         }
     }
 
