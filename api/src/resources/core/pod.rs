@@ -109,7 +109,7 @@ impl Strategy for Pod {
 
     fn validate(&self, object: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
-        validate_annotations(object, &mut errors);
+        validate_annotations(object, &Value::Null, &mut errors);
         validate_spec(object, &mut errors);
         let (spec, path) = (&object["spec"], Path::root("spec"));
         validate_new_containers(spec, &path, &mut errors);
@@ -126,7 +126,7 @@ impl Strategy for Pod {
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
-        validate_annotations(new, &mut errors);
+        validate_annotations(new, old, &mut errors);
         // An imported pod can violate rules that are newer than it. Its labels and finalizers must still be changeable.
         if new["spec"] != old["spec"] {
             validate_spec(new, &mut errors);
@@ -193,7 +193,7 @@ impl Strategy for Pod {
             _ => {
                 let mut errors = ErrorList::new();
                 annotations::validate_update(new, old, &mut errors);
-                validate_annotations(new, &mut errors);
+                validate_annotations(new, old, &mut errors);
                 errors.append(self.validate_status_update(new, old));
                 return errors;
             }
@@ -206,7 +206,7 @@ impl Strategy for Pod {
             return Error::forbidden(&whole, "windows pods cannot be resized").into();
         }
         let mut errors = ErrorList::new();
-        validate_annotations(new, &mut errors);
+        validate_annotations(new, old, &mut errors);
         validate_spec(new, &mut errors);
         validate(new, old, &mut errors);
         errors
@@ -301,9 +301,9 @@ fn validate_spec(object: &Value, errors: &mut ErrorList) {
     }
 }
 
-fn validate_annotations(object: &Value, errors: &mut ErrorList) {
+fn validate_annotations(object: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::of(&["metadata", "annotations"]);
-    annotations::validate(&object["metadata"], &object["spec"], &path, errors);
+    annotations::validate(&object["metadata"], &old["metadata"], &object["spec"], &path, errors);
 }
 
 #[cfg(test)]

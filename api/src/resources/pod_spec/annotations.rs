@@ -37,15 +37,17 @@ pub(crate) fn drop_obsolete(object: &mut Value) {
     }
 }
 
-/// Validates the annotations of a pod or template.
-pub(crate) fn validate(metadata: &Value, spec: &Value, path: &Path, errors: &mut ErrorList) {
+/// Validates the annotations of a pod or template. `stored` is the metadata of a pod before an update, or null. If its deletion cost
+/// is invalid, as a Binding can make it, the cost is not validated.
+pub(crate) fn validate(metadata: &Value, stored: &Value, spec: &Value, path: &Path, errors: &mut ErrorList) {
     let annotation = |name: &str| metadata["annotations"][name].as_str();
     if let Some(value) = annotation(MIRROR).filter(|_| text(spec, "nodeName").is_empty()) {
         let text = "must set spec.nodeName if mirror pod annotation is set";
         errors.push(Error::invalid(&path.key(MIRROR), value, text));
     }
     if let Some(cost) = annotation(DELETION_COST)
-        && (cost.parse::<i32>().is_err() || cost.starts_with('+') || (cost.len() > 1 && cost.starts_with('0')))
+        && !is_deletion_cost(cost)
+        && stored["annotations"][DELETION_COST].as_str().is_none_or(is_deletion_cost)
     {
         errors.push(Error::invalid(&path.key(DELETION_COST), cost, "must be a 32bit integer"));
     }
@@ -66,6 +68,10 @@ pub(crate) fn validate(metadata: &Value, spec: &Value, path: &Path, errors: &mut
             errors.push(Error::invalid(&path.key(name), profile, text));
         }
     }
+}
+
+fn is_deletion_cost(text: &str) -> bool {
+    text == "0" || (!text.starts_with(['+', '0']) && text.parse::<i32>().is_ok())
 }
 
 fn texts(metadata: &Value) -> impl Iterator<Item = (&str, &str)> {
@@ -209,7 +215,7 @@ mod tests {
 
     fn rejections(annotations: Value) -> Vec<String> {
         let (pod, mut errors) = (pod(annotations), ErrorList::new());
-        validate(&pod["metadata"], &pod["spec"], &Path::root("a"), &mut errors);
+        validate(&pod["metadata"], &Value::Null, &pod["spec"], &Path::root("a"), &mut errors);
         messages(errors)
     }
 

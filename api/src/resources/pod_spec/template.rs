@@ -75,7 +75,7 @@ pub(crate) fn validate_template_metadata(template: &Value, path: &Path, errors: 
     let metadata = &template["metadata"];
     check::labels(&metadata["labels"], &path.child("labels"), errors);
     check::annotations(&metadata["annotations"], &path.child("annotations"), errors);
-    annotations::validate(metadata, &template["spec"], &path.child("annotations"), errors);
+    annotations::validate(metadata, &Value::Null, &template["spec"], &path.child("annotations"), errors);
 }
 
 /// Validates that the pods of a template never end by themselves.

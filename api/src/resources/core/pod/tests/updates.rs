@@ -160,3 +160,13 @@ fn an_update_may_write_amounts_in_another_notation() {
     assert_eq!(new["spec"]["overhead"]["memory"], "1073741824");
     assert!(!Pod.validate_update(&updated(&Pod, sized("1G"), &old), &old).is_empty());
 }
+
+#[test]
+fn a_pod_that_has_an_invalid_deletion_cost_can_be_updated() {
+    let valid = created(&Pod, pod());
+    let mut invalid = valid.clone();
+    invalid["metadata"]["annotations"] = json!({"controller.kubernetes.io/pod-deletion-cost": "high"});
+    assert_eq!(Pod.validate_update(&invalid, &valid).len(), 1);
+    assert_eq!(messages(Pod.validate_update(&invalid, &invalid)), [""; 0]);
+    assert_eq!(messages(with_cx(|cx| Pod.validate_subresource_update(cx, &invalid, &invalid))), [""; 0]);
+}

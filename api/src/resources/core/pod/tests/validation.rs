@@ -148,7 +148,7 @@ fn annotations_of_many_containers_are_checked_in_linear_time() {
     let mut pod = with("containers", containers);
     pod["metadata"]["annotations"] = (0..30_000).map(annotation).collect();
     let mut errors = ErrorList::new();
-    validate_annotations(&pod, &mut errors);
+    validate_annotations(&pod, &Value::Null, &mut errors);
     assert_eq!((errors.len(), warnings::of_pod(&pod).len()), (0, 30_000));
 }
 
