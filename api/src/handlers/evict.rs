@@ -6,9 +6,14 @@ use crate::registry::create::set_scope;
 use crate::registry::metadata::clear_for_create;
 use crate::registry::options::{DeleteOptions, WriteOptions};
 use ::http::{Response, StatusCode};
+use api_machinery::field::{Error, Path};
+use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use serde_json::json;
+
+/// The option that deletes an unreadable object without any checks.
+const UNSAFE_DELETION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 impl Call<'_> {
     pub(super) async fn evict(&self, body: RequestBody) -> Result<Response<Body>, Status> {
@@ -21,6 +26,11 @@ impl Call<'_> {
         }
         let mut cx = self.admit_body(&mut eviction, options.dry_run).await?;
         let wanted = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
+        if wanted[UNSAFE_DELETION] == true {
+            let text = "can not be set for pod eviction, try after removing the option";
+            let errors = Error::invalid(&Path::of(&["deleteOptions", UNSAFE_DELETION]), true, text).into();
+            return Err(Status::invalid(GroupKind { group: "policy", kind: "Eviction" }, self.name(), &errors));
+        }
         let wanted = DeleteOptions::from_body(&wanted)?;
         cx.dry_run |= wanted.dry_run;
         let status = self.registry().evict(self.kind, &cx, self.name(), &wanted).await?;

@@ -127,6 +127,13 @@ async fn an_eviction_may_have_the_version_v1beta1() {
     assert!(server.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["deletionTimestamp"].is_string());
 }
 
+#[tokio::test]
+async fn an_eviction_cannot_ignore_read_errors() {
+    let server = start(&["p"], 1).await;
+    let body = eviction("p", json!({"ignoreStoreReadErrorWithClusterBreakingPotential": true}));
+    server.post(&format!("{PODS}/p/eviction"), &body).await.expect(422);
+}
+
 /// Evicts the pod `p`, and returns the user.
 async fn evict_as(server: &Server, user: &'static str) -> &'static str {
     let body = Bytes::from(eviction("p", json!({})).to_string());
