@@ -190,7 +190,8 @@ impl StatusBuilder<'_> {
             "started": is_started,
         });
         let (state, last_state) = self.states(container, current, last);
-        status["state"] = state;
+        let kept = if init && state["terminated"].is_null() { self.final_init_state(container) } else { None };
+        status["state"] = kept.unwrap_or(state);
         status["lastState"] = last_state;
         if let Some(current) = current {
             status["containerID"] = json!(format!("{}://{}", self.context.runtime, current.id));
@@ -265,6 +266,17 @@ impl StatusBuilder<'_> {
                 ContainerState::Exited | ContainerState::Unknown => (self.terminated(current), ended(last)),
             },
         }
+    }
+
+    /// The stored state of an init container, if the API server does not let it leave `terminated`. The container still runs again
+    /// in a new sandbox. Reporting that would make the API server reject the whole status, including the new addresses.
+    fn final_init_state(&self, container: &Container) -> Option<Value> {
+        let statuses = self.pod.status.as_ref()?.init_container_statuses.as_ref()?;
+        let stored = statuses.iter().find(|one| one.name == container.name)?;
+        let terminated = stored.state.as_ref()?.terminated.as_ref()?;
+        let may_restart = plan::is_restarted_by_spec(self.spec, container, terminated.exit_code)
+            || plan::restart_rules::can_restart_all(self.pod);
+        (!may_restart).then(|| json!({ "terminated": terminated }))
     }
 
     fn terminated(&self, one: &ContainerStatus) -> Value {

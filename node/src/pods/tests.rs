@@ -500,3 +500,24 @@ fn a_container_that_is_restarted_despite_its_policy_is_not_reported_as_terminate
         assert_eq!(status[list][0][field]["terminated"]["reason"], "OOMKilled", "{containers}");
     }
 }
+
+#[test]
+fn an_init_container_that_runs_again_stays_terminated_unless_the_spec_allows_a_restart() {
+    let restart_all = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let stored = json!({"initContainerStatuses": [{"name": "i", "state": {"terminated": {"exitCode": 0}}}]});
+    for (policy, init, expected) in [
+        ("Always", json!({"name": "i"}), "running"),
+        ("OnFailure", json!({"name": "i"}), "terminated"),
+        ("Always", json!({"name": "i", "restartPolicy": "Never"}), "terminated"),
+        ("Never", json!({"name": "i", "restartPolicy": "Always"}), "running"),
+        ("Never", json!({"name": "i", "restartPolicy": "Never", "restartPolicyRules": restart_all}), "running"),
+    ] {
+        let mut pod = pod(json!({"restartPolicy": policy, "initContainers": [init]}));
+        pod.status = serde_json::from_value(stored.clone()).unwrap();
+        let (mut observed, health) = (observed(true, "i:1:running i:0:exited=0"), Health::default());
+        observed.containers[1].sandbox_id = "earlier".to_owned();
+        let plan = plan::plan(&pod, &observed, &Backoff::default(), &health, now());
+        let status = status::status(&pod, &observed, &plan, &health, &status::Context::default(), now());
+        assert!(status["initContainerStatuses"][0]["state"][expected].is_object(), "{policy}, {init}: {status}");
+    }
+}
