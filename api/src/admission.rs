@@ -280,6 +280,7 @@ pub async fn check(
         (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
             storage::check_resize(registry, kind, new, old).await?
         }
+        // The generation stays the same if the resize changes nothing, or only the notation of amounts.
         (("", "pods"), Some(old), Some("resize")) if meta::generation(new) != meta::generation(old) => {
             if has(Plugin::NodeDeclaredFeatureValidator) {
                 declared_features::check(registry, kind, cx, new, old).await?;

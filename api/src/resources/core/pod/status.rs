@@ -157,6 +157,7 @@ fn validate_id(id: &Value, path: &Path, errors: &mut ErrorList) {
 fn validate_restarts(status: &Value, old: &Value, errors: &mut ErrorList) {
     let spec = &old["spec"];
     let containers = list(spec, "containers").iter().chain(list(spec, "initContainers"));
+    // A shortcut for most pods, which saves the comparison of their statuses.
     let always_restart = text(spec, "restartPolicy") == "Always"
         && containers.clone().all(|container| matches!(text(container, "restartPolicy"), "" | "Always"));
     let mut rules = containers.flat_map(|container| list(container, "restartPolicyRules"));
