@@ -17,6 +17,11 @@ impl Kind<'_> {
         decode(self.schema, self.root(), fields).1
     }
 
+    /// Removes the fields of a set, and all fields below them, from `fieldsV1`. Others that the schema does not have are kept.
+    pub(super) fn subtract_encoded(&self, fields: &mut Map<String, Value>, set: &FieldSet) {
+        subtract(self.schema, self.root(), fields, set);
+    }
+
     /// True if `fieldsV1` and the set have a top-level field in common.
     pub(super) fn shares_root(&self, fields: &Value, set: &FieldSet) -> bool {
         let Some(fields) = fields.as_object() else { return false };
@@ -62,17 +67,38 @@ fn decode(schema: &Schema, of: Type<'_>, value: &Value) -> (bool, FieldSet) {
         return (true, set);
     }
     for (key, value) in fields {
-        let step = match (key.split_at_checked(2), of) {
-            (Some(("f:", name)), Type::Struct(definition)) => step_to(definition, name),
-            (Some(("f:", name)), Type::Map(_) | Type::Any) => Some(Step::Text(name.into())),
-            (Some(("k:", identity)), Type::List { .. }) => Some(Step::Text(identity.into())),
-            (Some(("v:", identity)), Type::Set) => Some(Step::Text(identity.into())),
-            _ => None,
-        };
-        if let Some(step) = step {
+        if let Some(step) = step_of(of, key) {
             let (contained, fields) = decode(schema, below(schema, of, &step), value);
             set.push(step, contained, fields);
         }
     }
     (fields.contains_key("."), set)
+}
+
+/// The step for a key, if a value of the type can have it.
+fn step_of(of: Type<'_>, key: &str) -> Option<Step> {
+    match (key.split_at_checked(2), of) {
+        (Some(("f:", name)), Type::Struct(definition)) => step_to(definition, name),
+        (Some(("f:", name)), Type::Map(_) | Type::Any) => Some(Step::Text(name.into())),
+        (Some(("k:", identity)), Type::List { .. }) => Some(Step::Text(identity.into())),
+        (Some(("v:", identity)), Type::Set) => Some(Step::Text(identity.into())),
+        _ => None,
+    }
+}
+
+fn subtract(schema: &Schema, of: Type<'_>, fields: &mut Map<String, Value>, set: &FieldSet) {
+    fields.retain(|key, value| {
+        let Some(node) = step_of(of, key).and_then(|step| set.get(&step)) else { return true };
+        if node.contained {
+            return false;
+        }
+        let Some(within) = value.as_object_mut().filter(|within| !within.is_empty()) else { return true };
+        subtract(schema, below(schema, of, &node.step), within, &node.below);
+        let remains = !within.is_empty();
+        // A field without others below it is written as an empty map.
+        if within.len() == 1 {
+            within.remove(".");
+        }
+        remains
+    });
 }

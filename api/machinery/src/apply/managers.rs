@@ -119,6 +119,14 @@ impl Manager {
 
     /// Removes fields that are now owned by others, or that the object no longer has.
     pub(super) fn lose(&mut self, kind: &Kind<'_>, fields: &FieldSet) {
+        // Another version of a custom kind has its own schema. Decoding would drop the fields that only that one has.
+        if !self.is_changed && kind.version(self.api_version()).is_some_and(|version| version.names.is_empty()) {
+            if let Some(Value::Object(own)) = self.entry.get_mut("fieldsV1") {
+                kind.subtract_encoded(own, fields);
+            }
+            self.fields = None;
+            return;
+        }
         let fields_v1 = self.entry.get("fieldsV1").filter(|_| self.fields.is_none());
         let may_own =
             fields_v1.is_none_or(|own| kind.shares_root(own, fields)) || self.api_version() != kind.api_version;
