@@ -17,7 +17,8 @@ impl Kind<'_> {
         decode(self.schema, self.root(), fields).1
     }
 
-    /// Removes the fields of a set, and all fields below them, from `fieldsV1`. Others that the schema does not have are kept.
+    /// Removes the fields of a set, and all fields below them, from `fieldsV1`. Unlike [`Self::decode`], it keeps fields that the
+    /// schema does not have. Those below a field of the set are removed, because the set cannot name them.
     pub(super) fn subtract_encoded(&self, fields: &mut Map<String, Value>, set: &FieldSet) {
         subtract(self.schema, self.root(), fields, set);
     }

@@ -1,4 +1,4 @@
-//! Custom objects with `x-kubernetes-preserve-unknown-fields`.
+//! Custom objects with `x-kubernetes-preserve-unknown-fields`, or with several versions.
 
 use super::Object;
 use crate::apply::{Kind, Version};
