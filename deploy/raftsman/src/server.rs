@@ -166,7 +166,7 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     member::socket::serve(&config.data_dir, member.members(), member.overview(), Some(services), &stages.store);
     let reported_api = status::serve(config, Some(member.overview()), &stages.api);
     let start = Box::pin(async {
-        let keys = Keys::open(config, &pki, member.members().peer_urls().len(), &*member.client()).await?;
+        let keys = Keys::open(config, &pki, || member.members().peer_urls().len(), &*member.client()).await?;
         start_api(config, &pki, &certificates, keys, member.client(), stages).await
     });
     let api = tokio::select! {

@@ -39,10 +39,16 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// Reads the keys. Creates a key for Secrets if the configuration asks for that and there is none. Waits for the store.
+    /// `members` counts the servers of the cluster.
     ///
     /// # Errors
     /// The file cannot be read, or there is none although the store has encrypted Secrets: new ones would not be encrypted.
-    pub(super) async fn open(config: &Config, pki: &Pki, members: usize, store: &dyn Store) -> Result<Self> {
+    pub(super) async fn open(
+        config: &Config,
+        pki: &Pki,
+        members: impl FnOnce() -> usize,
+        store: &dyn Store,
+    ) -> Result<Self> {
         let settings = &config.encryption;
         let file = match &settings.file {
             Some(file) => Some(file.clone()),
@@ -119,7 +125,12 @@ impl Keys {
 }
 
 /// The server's own file with keys. `None` if there is none and `is_wanted` is false.
-async fn own_file(is_wanted: bool, pki: &Pki, members: usize, store: &dyn Store) -> Result<Option<PathBuf>> {
+async fn own_file(
+    is_wanted: bool,
+    pki: &Pki,
+    members: impl FnOnce() -> usize,
+    store: &dyn Store,
+) -> Result<Option<PathBuf>> {
     let own = pki.encryption_file();
     if own.try_exists().with_context(|| format!("cannot read {}", own.display()))? {
         return Ok(Some(own));
@@ -133,8 +144,9 @@ async fn own_file(is_wanted: bool, pki: &Pki, members: usize, store: &dyn Store)
     if !is_wanted {
         return Ok(None);
     }
+    // Counted after the store has responded: at its first start, a member knows no others until it has their log.
     ensure!(
-        members <= 1,
+        members() <= 1,
         "--secrets-encryption: the other servers could not read Secrets that this one encrypts. Write the same {} for all \
          servers first, as deploy/ENCRYPTION.md shows",
         own.display()
@@ -201,7 +213,7 @@ mod tests {
     async fn open_with(store: &MemoryStore, data_dir: &Path, settings: &str, members: usize) -> Result<Keys> {
         let settings = format!("data-dir = {data_dir:?}\n{settings}");
         let config = toml::from_str::<Settings>(&settings).unwrap().resolve().unwrap();
-        Keys::open(&config, &Pki::create(&data_dir.join("pki")).unwrap(), members, store).await
+        Keys::open(&config, &Pki::create(&data_dir.join("pki")).unwrap(), || members, store).await
     }
 
     // proves: SE-16
@@ -292,6 +304,33 @@ mod tests {
         let again = open(folder.path(), "secrets-encryption = true", 2).await.unwrap();
         assert_eq!((again.refresh().unwrap(), std::fs::read(&file).unwrap()), (false, created));
         assert_eq!(open(folder.path(), "", 1).await.unwrap().file, Some(file));
+    }
+
+    #[tokio::test]
+    async fn the_servers_of_a_new_cluster_do_not_generate_different_keys() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        // No other test takes ports of this address.
+        let listeners = ["a", "b"].map(|name| (name, std::net::TcpListener::bind("127.0.0.79:0").unwrap()));
+        let peers = listeners.map(|(name, free)| (name.to_owned(), format!("http://{}", free.local_addr().unwrap())));
+        let [first, second] = peers.clone().map(|(name, url)| store::Config {
+            name: name.clone(),
+            listen_peer_urls: vec![url],
+            initial_cluster: peers.to_vec(),
+            segment_bytes: 1 << 20,
+            ..store::Config::single(folder.path().join(name))
+        });
+        let mut config = config(folder.path());
+        config.encryption.is_wanted = true;
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        let first = store::start(first, &supervisor).await.unwrap();
+        let client = first.client();
+        let opening = Keys::open(&config, &pki, || first.members().peer_urls().len(), &*client);
+        // The keys are opened before the cluster has formed.
+        let (opened, second) = futures::future::join(opening, store::start(second, &supervisor)).await;
+        second.unwrap().shut_down().await;
+        first.shut_down().await;
+        let error = opened.err().unwrap().to_string();
+        assert!(error.contains("the other servers") && !pki.encryption_file().exists(), "{error}");
     }
 
     // proves: SE-15

@@ -48,7 +48,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     });
     let is_new = claim(&*store, &pki).await.context("cannot use the etcd cluster")?;
     // Only the first server may generate a key for Secrets: an existing cluster can have any number of servers.
-    let keys = Keys::open(config, &pki, if is_new { 1 } else { usize::MAX }, &*store).await?;
+    let keys = Keys::open(config, &pki, || if is_new { 1 } else { usize::MAX }, &*store).await?;
     let api = start_api(config, &pki, &certificates, keys, store, stages).await?;
     // The first and only time.
     let _ = reported_api.set(api.clone());
