@@ -356,6 +356,7 @@ impl Handle {
         let mut done = Vec::new();
         let mut stores: Vec<_> =
             self.app.registry.kinds().iter().filter_map(|kind| kind.store().ok().cloned()).collect();
+        stores.push(self.app.registry.node_ports().store().clone());
         stores.extend(self.app.registry.definitions().stores().await);
         for store in stores {
             if store.is_encrypted() {

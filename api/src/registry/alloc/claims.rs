@@ -42,6 +42,10 @@ impl Claims {
         Self { api_version: resource.api_version(), store: storage.resource(resource.uncached()), kind, labels }
     }
 
+    pub(super) fn store(&self) -> &ResourceStore {
+        &self.store
+    }
+
     /// Claims a name for a service (`namespace/name`). Returns the revision of the claim, or `None` if the name is
     /// already taken, even by the same service.
     pub(super) async fn take(&self, name: &str, owner: &str) -> Result<Option<i64>, StorageError> {

@@ -2,7 +2,7 @@
 
 use super::claims::{Claims, Held};
 use crate::registry::strategy::Claim;
-use api_storage::{Resource, Storage, StorageError};
+use api_storage::{Resource, ResourceStore, Storage, StorageError};
 use rand::Rng;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet, VecDeque};
@@ -139,6 +139,11 @@ impl NodePorts {
     /// The store failed; the repair loop releases the claim later.
     pub async fn release(&self, port: u16, owner: &str, deleted_at: i64) -> Result<(), StorageError> {
         self.claims.release(&port.to_string(), owner, deleted_at).await
+    }
+
+    /// The storage of the claims, which belongs to no kind.
+    pub(crate) fn store(&self) -> &ResourceStore {
+        self.claims.store()
     }
 
     pub(super) fn claims(&self) -> &Claims {

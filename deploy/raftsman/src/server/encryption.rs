@@ -199,7 +199,7 @@ mod tests {
     use crate::server::tests::config;
     use crate::server::{ControlPlane, Stages, clients, start_control_plane};
     use api::auth::UserInfo;
-    use k8s_openapi::api::core::v1::Secret;
+    use k8s_openapi::api::core::v1::{Secret, Service};
     use kube::Api;
     use kube::api::{ObjectMeta, PostParams};
     use std::path::Path;
@@ -274,6 +274,32 @@ mod tests {
         assert!(secrets.get("a").await.is_ok());
         assert!(has_encrypted_secrets(&*member.client()).await.unwrap());
         stages.shut_down(&api, &member).await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn node_ports_get_the_new_key_if_all_resources_are_encrypted() {
+        let folder = tempfile::tempdir().unwrap();
+        let (config, stages) = (config(folder.path()), Stages::default());
+        let file = Pki::create(&folder.path().join("pki")).unwrap().encryption_file();
+        let old = generate().replace("[secrets]", "['*.*']");
+        files::write_private(&file, old.as_bytes()).unwrap();
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        let admin = UserInfo::new("admin", [api::auth::user::MASTERS]);
+        let services: Api<Service> = Api::namespaced(clients::client(&api, admin, "test"), "default");
+        let service = serde_json::json!({
+            "apiVersion": "v1", "kind": "Service", "metadata": {"name": "a"},
+            "spec": {"type": "NodePort", "ports": [{"port": 80}]},
+        });
+        let service: Service = serde_json::from_value(service).unwrap();
+        services.create(&PostParams::default(), &service).await.unwrap();
+        let (key, secret) = ("      keys:\n", STANDARD.encode([1; 32]));
+        let new = old.replace(key, &format!("{key}      - name: key2\n        secret: {secret}\n"));
+        files::write_private(&file, new.as_bytes()).unwrap();
+        let data_dir = config.data_dir.clone();
+        let done = tokio::task::spawn_blocking(move || crate::reencrypt::request(&data_dir)).await.unwrap().unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        let lines: Vec<String> = done.iter().map(ToString::to_string).collect();
+        assert!(lines.iter().any(|line| line.starts_with("nodeports.alloc.raftsman: 1 encrypted again")), "{lines:?}");
     }
 
     /// Servers that have joined or were restored use the file without `--secrets-encryption`.
