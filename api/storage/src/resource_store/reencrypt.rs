@@ -2,6 +2,7 @@
 
 use super::ResourceStore;
 use crate::encryption::Transformer;
+use crate::envelope::Layout;
 use crate::error::StorageError;
 use crate::store_ops::{Conditional, after, put_if, range_request};
 use store_types::{KeyRange, KeyValue};
@@ -66,13 +67,15 @@ impl ResourceStore {
         for _ in 0..ATTEMPTS_MAX {
             // Deleted meanwhile.
             let Some(kv) = &found else { return Ok(()) };
-            let envelope = match transformer.open(&kv.key, &kv.value) {
-                Ok((_, key)) if key == transformer.current_key() => {
+            // AES-CBC accepts a wrong key for one in 256 values. The result must not replace the object.
+            let opened = transformer.open(&kv.key, &kv.value).ok();
+            let envelope = match opened.filter(|(envelope, _)| Layout::parse(envelope).is_ok()) {
+                Some((_, key)) if key == transformer.current_key() => {
                     done.current += 1;
                     return Ok(());
                 }
-                Ok((envelope, _)) => envelope,
-                Err(_) => {
+                Some((envelope, _)) => envelope,
+                None => {
                     done.unreadable += 1;
                     report(&mut done.unreadable_keys, kv);
                     return Ok(());

@@ -150,6 +150,36 @@ async fn an_object_whose_key_is_missing_fails_alone_until_the_key_is_back() {
     assert!(server.pods.check_consistency().await.unwrap().is_consistent());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_wrong_key_of_aes_cbc_does_not_destroy_objects() {
+    let with_old_key = |first: bool, secret: &str| {
+        let mut keys = vec![json!({"name": "new", "secret": "c2VjcmV0IGlzIHNlY3VyZQ=="})];
+        keys.insert(usize::from(!first), json!({"name": "old", "secret": secret}));
+        let config = json!({
+            "kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1",
+            "resources": [{"resources": ["pods"], "providers": [{"aescbc": {"keys": keys}}]}],
+        });
+        EncryptionConfig::parse(config.to_string().as_bytes()).unwrap()
+    };
+    let (server, encryption) = server(&Fixture::cached(), &["a"]);
+    encryption.replace(with_old_key(true, "dGhpcyBpcyBwYXNzd29yZA=="));
+    let wrong = with_old_key(false, "MDEyMzQ1Njc4OWFiY2RlZg==");
+    // About 256 objects, until the wrong key gives one of them a valid padding.
+    let mut created: usize = 0;
+    loop {
+        let name = format!("p{created}");
+        server.create(&name).await;
+        created += 1;
+        let stored = raw(&server, &name).await;
+        if wrong.open("", "pods", &stored.key, &stored.value).is_ok() {
+            break;
+        }
+    }
+    encryption.replace(wrong);
+    let done = server.pods.reencrypt().await.unwrap();
+    assert_eq!((done.rewritten, done.unreadable), (0, created));
+}
+
 /// Creates a pod of the largest size that the store accepts.
 async fn create_largest(fixture: &Fixture, name: &str) {
     let mut value = pod(NAMESPACE, name, "", json!({}));
