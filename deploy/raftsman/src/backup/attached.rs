@@ -3,6 +3,7 @@
 use super::SETTINGS_FILE;
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail};
+use api_storage::EncryptionConfig;
 use std::path::{Path, PathBuf};
 use store::backup::AttachedFile;
 
@@ -51,7 +52,7 @@ pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
     Ok(files)
 }
 
-/// Fails if these are the files of a server, and one that a restore needs is missing, empty or truncated.
+/// Fails if these are the files of a server, and one that a restore needs is missing, truncated or invalid.
 pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
     let Some(settings) = files.iter().find(|file| file.name == SETTINGS_FILE) else { return Ok(()) };
     let has_note = settings.content.starts_with(ENCRYPTION_NOTE.as_bytes());
@@ -60,11 +61,10 @@ pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
     // Other certificates can be signed again, and a server starts with damaged ones that it does not use.
     let is_needed = |name: &str| name.ends_with(".key") || name.ends_with("/ca.crt") || name.ends_with("-ca.crt");
     let is_damaged = |file: &&AttachedFile| {
-        let text = String::from_utf8_lossy(&file.content);
         if file.name.ends_with(ENCRYPTION_FILE) {
-            text.trim().is_empty()
+            EncryptionConfig::parse(&file.content).is_err()
         } else {
-            is_needed(&file.name) && !text.contains("-----END ")
+            is_needed(&file.name) && !String::from_utf8_lossy(&file.content).contains("-----END ")
         }
     };
     let required =
@@ -73,7 +73,7 @@ pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
     lacking.extend(files.iter().filter(is_damaged).map(|file| file.name.clone()));
     if !lacking.is_empty() {
         bail!(
-            "these files are missing, empty or truncated in the backup: {}; copy them to the data directory from another server or \
+            "these files are missing, truncated or invalid in the backup: {}; copy them to the data directory from another server or \
              an older backup",
             lacking.join(" ")
         );
@@ -128,6 +128,10 @@ pub(crate) fn write(data_dir: &Path, file: &AttachedFile) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const KEYS: &str = "kind: EncryptionConfiguration\napiVersion: apiserver.config.k8s.io/v1\nresources:\n\
+                        - resources: [secrets]\n  providers:\n  - aesgcm:\n      keys:\n      - name: k\n        \
+                        secret: MDEyMzQ1Njc4OWFiY2RlZg==\n";
 
     #[test]
     fn a_file_cannot_be_written_outside_of_the_data_directory() {
@@ -185,8 +189,19 @@ mod tests {
         let pki = crate::pki::Pki::create(&folder.path().join(PKI)).unwrap();
         let error = check(&collect(folder.path()).unwrap()).unwrap_err().to_string();
         assert!(error.contains("pki/encryption.yaml"), "{error}");
-        std::fs::write(pki.encryption_file(), "keys").unwrap();
+        std::fs::write(pki.encryption_file(), KEYS).unwrap();
         check(&collect(folder.path()).unwrap()).unwrap();
+    }
+
+    /// A running server ignores such a file, so the only other copies of its keys are in older backups.
+    #[test]
+    fn a_backup_with_truncated_encryption_keys_is_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join(SETTINGS_FILE), ENCRYPTION_NOTE).unwrap();
+        let pki = crate::pki::Pki::create(&folder.path().join(PKI)).unwrap();
+        std::fs::write(pki.encryption_file(), &KEYS[..KEYS.len() - 9]).unwrap();
+        let error = check(&collect(folder.path()).unwrap()).unwrap_err().to_string();
+        assert!(error.contains("pki/encryption.yaml"), "{error}");
     }
 
     // proves: SE-15
