@@ -231,6 +231,8 @@ fn providers(list: &[Providers], path: &Path, errors: &mut ErrorList) -> Vec<Pro
 
 /// Lengths of the keys of AES-128, AES-192 and AES-256.
 const AES_KEY_BYTES: [usize; 3] = [16, 24, 32];
+/// Length of the shortest key in base64.
+const SECRET_CHARACTERS_MIN: usize = 24;
 
 /// Makes a cipher from a secret of an allowed length.
 type Make = fn(&[u8]) -> Option<Cipher>;
@@ -274,9 +276,13 @@ fn keys(
     read
 }
 
-/// The error for a document of the wrong shape. serde quotes an unexpected string, which can be a misplaced key.
+/// The error for a document of the wrong shape. serde quotes an unexpected string or field, which can be a misplaced key.
 fn shape_error(error: &serde_json::Error) -> ConfigError {
     let message = error.to_string();
+    let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.rsplit_once("`, expected "));
+    if let Some((_, expected)) = unknown.filter(|(field, _)| field.len() >= SECRET_CHARACTERS_MIN) {
+        return ConfigError::Decode(format!("unknown field, expected {expected}"));
+    }
     match message.strip_prefix("invalid type: string ").and_then(|rest| rest.rsplit_once(", expected ")) {
         Some((_, expected)) => ConfigError::Decode(format!("invalid type: string, expected {expected}")),
         None => ConfigError::Decode(message),
@@ -292,5 +298,12 @@ mod tests {
         let content = b"resources: [{providers: [{aesgcm: {keys: [c2VjcmV0]}}]}]";
         let error = EncryptionConfig::parse(content).err().unwrap().to_string();
         assert!(error.contains("invalid type: string") && !error.contains("c2VjcmV0"), "{error}");
+    }
+
+    #[test]
+    fn an_error_does_not_quote_a_key_that_follows_its_field_without_a_space() {
+        let content = b"resources: [{providers: [{aesgcm: {keys: [{name: k, secret:c2VjcmV0IGlzIHNlY3VyZQ==}]}}]}]";
+        let error = EncryptionConfig::parse(content).err().unwrap().to_string();
+        assert!(error.contains("unknown field") && !error.contains("c2VjcmV0"), "{error}");
     }
 }
