@@ -37,7 +37,9 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     let membership = recovered.state.position().membership;
     let node = membership.get_node(&identity.member_id).cloned();
     let kept = tokio::task::spawn_blocking(move || -> io::Result<Survivor> {
-        let name = node.as_ref().map_or_else(|| "default".to_owned(), |node| node.name.clone());
+        // The membership lacks this member if the log has its removal.
+        let name = data_dir::member_name(&data_dir)?.or_else(|| node.as_ref().map(|node| node.name.clone()));
+        let name = name.unwrap_or_else(|| "default".to_owned());
         let (restored, old_data) = data_dir::replace_content(&data_dir, |new| {
             let backup = new.join("backup");
             let generation = recovered.state.generation();

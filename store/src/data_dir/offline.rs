@@ -24,6 +24,11 @@ pub(crate) fn claim_stopped(directory: &Path) -> Result<(DirectoryLock, Identity
     Ok((lock, record.identity.ok_or_else(unused)?))
 }
 
+/// The name that a start in this directory requires. Directories of earlier releases have none.
+pub(crate) fn member_name(directory: &Path) -> io::Result<Option<String>> {
+    Ok(read(directory)?.and_then(|record| record.name))
+}
+
 /// Fails if `identity.json` names another log, as when the disk of `--wal-dir` is not mounted. The directory must be locked.
 pub(crate) fn check_log(directory: &Path, log_id: u64) -> Result<(), StartError> {
     let record = read(directory).map_err(|error| StartError::DataDir { path: directory.to_owned(), error })?;

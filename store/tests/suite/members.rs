@@ -293,6 +293,23 @@ async fn one_member_goes_on_alone_when_the_quorum_is_lost() {
     assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
 }
 
+#[tokio::test]
+async fn a_removed_member_keeps_its_name_in_a_reset() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    // The leader has its own removal in its log.
+    let leader = cluster.leader().await;
+    let members = cluster.member(leader).members();
+    let removal = || async { Some(members.remove(cluster.id(leader)).await).filter(|it| *it != Err(Error::UNHEALTHY)) };
+    eventually("the new leader has responses of all members", removal).await.unwrap();
+    eventually("it ends", || async { cluster.failure(leader) }).await;
+    drop(members);
+    for index in 0..3 {
+        cluster.stop_member(index).await;
+    }
+    let survivor = store::backup::keep_one_member(cluster.directory(leader)).await.unwrap();
+    assert_eq!(survivor.name, format!("m{leader}"));
+}
+
 /// The caller runs in another thread than consensus, as in a server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_of_the_members_is_listed_when_it_returns() {
