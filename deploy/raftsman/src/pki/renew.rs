@@ -72,19 +72,22 @@ impl Pki {
         AUTHORITIES.into_iter().chain([FRONT_PROXY_CA]).find(has_signed)
     }
 
-    /// The caller holds the lock.
+    /// Signs a certificate unless it is current. It keeps its names, because the server does not know those that `raftsman pki` was
+    /// given. The caller holds the lock.
     pub(super) fn ensure(&self, authority: &str, name: &str, leaf: &Leaf) -> Result<()> {
-        let mut lifetime = issue::LEAF_LIFETIME;
+        let (mut leaf, mut lifetime) = (leaf.clone(), issue::LEAF_LIFETIME);
         if let Ok(existing) = files::read(&self.certificate_file(name))
             && self.key_file(name).is_file()
         {
             let facts = Facts::of(&existing).with_context(|| format!("{name}.crt"))?;
-            if self.is_current(authority, &existing, &facts, leaf)? {
+            if self.is_current(authority, &existing, &facts, &leaf)? {
                 return Ok(());
             }
             lifetime = facts.lifetime();
+            leaf.names.retain(|wanted| !facts.names.contains(&read::canonical(wanted)));
+            leaf.names.extend(facts.names);
         }
-        self.write(name, &self.sign(authority, leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?)
+        self.write(name, &self.sign(authority, &leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?)
     }
 
     fn is_current(&self, authority: &str, pem: &str, facts: &Facts, wanted: &Leaf) -> Result<bool> {

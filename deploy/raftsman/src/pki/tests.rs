@@ -51,6 +51,21 @@ fn a_new_address_renews_the_leaf_and_not_the_authority() {
 }
 
 #[test]
+fn a_server_keeps_the_names_that_were_signed_in_advance() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = Pki::create(folder.path()).unwrap();
+    pki.ensure_server("a", &["a.example".to_owned()]).unwrap();
+    // The first start adds the name of the node.
+    pki.ensure_server("a", &["node".to_owned()]).unwrap();
+    for certificate in ["a.apiserver", "a.store"] {
+        let names = Facts::of(&pki.pair(certificate).unwrap().certificate).unwrap().names;
+        for wanted in ["a.example", "node", "localhost"] {
+            assert_eq!(names.iter().filter(|name| name.as_str() == wanted).count(), 1, "{wanted}: {names:?}");
+        }
+    }
+}
+
+#[test]
 fn a_key_that_others_can_read_prevents_the_start() {
     use std::os::unix::fs::PermissionsExt;
     let folder = tempfile::tempdir().unwrap();
