@@ -113,6 +113,18 @@ impl Pki {
         self.ensure("store-ca", &format!("{name}.store"), &server(name, Use::Both, local))
     }
 
+    /// Adds the hosts of its peer URLs to the store certificate of a server. The other members verify it for the host that they call.
+    ///
+    /// # Errors
+    /// As for [`Self::ensure_server`].
+    pub(crate) fn ensure_peer_hosts(&self, name: &str, urls: &[String]) -> Result<()> {
+        let _lock = self.lock()?;
+        // The store reports invalid URLs.
+        let urls = urls.iter().filter_map(|url| url.parse::<http::Uri>().ok());
+        let names = urls.filter_map(|url| url.host().map(|host| host.trim_matches(['[', ']']).to_owned())).collect();
+        self.ensure("store-ca", &format!("{name}.store"), &Leaf { names, ..Leaf::server(name, Use::Both) })
+    }
+
     /// The identity towards extension API servers. It is created, with a new authority, if the certificate of that is missing.
     ///
     /// # Errors

@@ -79,8 +79,7 @@ impl Certificates {
         for warning in pki.missing_key_warnings() {
             tracing::warn!("{warning}");
         }
-        pki.renew_due()?;
-        pki.ensure_server(&config.name, &names)?;
+        renew(config, pki, &names)?;
         let used = Files::read(pki, &config.name)?;
         let root_ca = watch::Sender::new(used.ca.clone());
         Ok(Self { config: config.clone(), pki: pki.clone(), names, used, root_ca })
@@ -110,8 +109,7 @@ impl Certificates {
         if let Some(exchange) = exchange {
             self.pki.apply(exchange)?;
         }
-        self.pki.renew_due()?;
-        self.pki.ensure_server(&self.config.name, &self.names)?;
+        renew(&self.config, &self.pki, &self.names)?;
         let found = Files::read(&self.pki, &self.config.name)?;
         if found == self.used {
             return Ok(false);
@@ -217,6 +215,16 @@ pub(super) async fn renew_during_start(pki: &Pki) -> Infallible {
             tracing::warn!("failed to renew certificates: {error:#}");
         }
     }
+}
+
+/// Signs the certificates that are due, missing, or lack a name of this server.
+fn renew(config: &Config, pki: &Pki, names: &[String]) -> Result<()> {
+    pki.renew_due()?;
+    pki.ensure_server(&config.name, names)?;
+    let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
+    let urls: Vec<String> = own.map(|(_, url)| url.clone()).collect();
+    // A server that began alone publishes the URLs on which it listens.
+    pki.ensure_peer_hosts(&config.name, if urls.is_empty() { &config.listen_peer_urls } else { &urls })
 }
 
 /// Confirms a phase. In the last phase, first removes the old CA from the ConfigMap of extension API servers. The periodic sync is not
@@ -375,6 +383,24 @@ mod tests {
             assert!(certificates.used.front_proxy == pki.front_proxy()?, "{broken}");
         }
         stages.shut_down(&api, &member).await
+    }
+
+    #[test]
+    fn the_certificate_of_a_member_has_the_hosts_of_its_peer_urls() -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let (mut config, pki) = (config(folder.path()), Pki::create(&folder.path().join("pki"))?);
+        let has = |host: &str| {
+            let names = crate::pki::Facts::of(&pki.pair("default.store").unwrap().certificate).unwrap().names;
+            names.contains(&host.to_owned())
+        };
+        config.listen_peer_urls = vec!["https://[2001:db8::1]:2380".to_owned()];
+        Certificates::open(&config, &pki)?;
+        assert!(has("2001:db8::1") && has("localhost"));
+        config.initial_cluster =
+            crate::config::parse_cluster("default=https://a.example:2380,b=https://b.example:2380")?;
+        Certificates::open(&config, &pki)?;
+        assert!(has("a.example") && !has("b.example"));
+        Ok(())
     }
 
     #[tokio::test(start_paused = true)]
