@@ -6,7 +6,7 @@ use daemon::certificates::parse_certificate;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -28,6 +28,10 @@ pub(crate) struct Facts {
     pub(crate) not_after: i64,
     /// DER.
     pub(crate) public_key: Vec<u8>,
+    /// The subject key identifier.
+    key_id: Option<Vec<u8>>,
+    /// The authority key identifier.
+    issuer_key_id: Option<Vec<u8>>,
 }
 
 impl Facts {
@@ -42,6 +46,16 @@ impl Facts {
             Some(extension) => extension.value.general_names.iter().filter_map(text).collect(),
             None => Vec::new(),
         };
+        let (mut key_id, mut issuer_key_id) = (None, None);
+        for extension in certificate.iter_extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => key_id = Some(id.0.to_vec()),
+                ParsedExtension::AuthorityKeyIdentifier(issuer) => {
+                    issuer_key_id = issuer.key_identifier.as_ref().map(|id| id.0.to_vec());
+                }
+                _ => {}
+            }
+        }
         let subject = certificate.subject();
         let first = |text: Option<&str>| text.map(str::to_owned);
         Ok(Self {
@@ -54,7 +68,15 @@ impl Facts {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
             public_key: certificate.public_key().raw.to_vec(),
+            key_id,
+            issuer_key_id,
         })
+    }
+
+    /// True if it names this authority as its issuer. The name alone is not enough: the first CAs of all clusters have the same.
+    pub(super) fn is_issued_by(&self, authority: &Self) -> bool {
+        let key_ids = self.issuer_key_id.as_ref().zip(authority.key_id.as_ref());
+        self.issuer == authority.subject && key_ids.is_none_or(|(named, own)| named == own)
     }
 
     /// Time from its creation to its end.

@@ -104,7 +104,7 @@ impl Pki {
             // A leaf from the future is replaced, unless the clock is so early that a new one would be rejected, too.
             && (facts.has_begun() || !signer.has_begun())
             && (!is_admin || facts.organisation == wanted.organisation)
-            && facts.issuer == signer.subject
+            && facts.is_issued_by(&signer)
             && read::split(pem).into_iter().skip(1).collect::<String>() == chain)
     }
 

@@ -156,3 +156,16 @@ fn an_existing_client_of_kubelets_loses_the_group_of_administrators() {
     assert_eq!(Facts::of(&pair.certificate).unwrap().organisation.as_deref(), Some(KUBELET_CLIENTS));
     assert!(pair.key != admin.key && pki.pair("admin").unwrap() == admin);
 }
+
+/// A server that first starts without the keys of its cluster creates its own CAs.
+#[test]
+fn certificates_are_signed_again_after_the_authorities_of_another_server_were_copied() {
+    let folder = tempfile::tempdir().unwrap();
+    let [own, other] = ["own", "other"].map(|name| Pki::create(&folder.path().join(name)).unwrap());
+    own.ensure_server("b", &[]).unwrap();
+    for authority in AUTHORITIES {
+        own.write(authority, &other.pair(authority).unwrap()).unwrap();
+    }
+    own.renew_due().unwrap();
+    assert!(own.accepts("store-ca", "b.store") && own.accepts("ca", "admin"));
+}
