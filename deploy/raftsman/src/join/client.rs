@@ -3,7 +3,7 @@
 use super::{PATH, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Token, hash, hex};
 use crate::config::Settings;
 use crate::files;
-use crate::pki::ENCRYPTION_FILE;
+use crate::pki::{ENCRYPTION_FILE, Pki};
 use anyhow::{Context, Result, bail, ensure};
 use api_streams::tls::{CertificateCheck, Verifier};
 use daemon::certificates::Roots;
@@ -136,6 +136,12 @@ fn own_settings(settings: &Settings, local: IpAddr) -> Result<Settings> {
 fn save(data_dir: &Path, response: &Response) -> Result<()> {
     let pki = data_dir.join("pki");
     files::create_private_folder(&pki)?;
+    // A server that joins again can have missed a rotation of the CAs.
+    if let Ok(old) = Pki::open(&pki)
+        && response.files.get("ca.crt") != Some(&old.ca_certificate()?)
+    {
+        old.delete_leaves()?;
+    }
     for name in OPTIONAL_FILES {
         if let Some(content) = response.files.get(name) {
             files::write_public(&pki.join(name), content.as_bytes())?;
@@ -200,8 +206,8 @@ impl CertificateCheck for PinnedCa {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pki::AUTHORITY_LIFETIME;
     use crate::pki::exchange::Phase;
-    use crate::pki::{AUTHORITY_LIFETIME, Pki};
     use rustls::pki_types::pem::PemObject;
 
     fn ders(pem: &str) -> Vec<CertificateDer<'static>> {

@@ -151,6 +151,27 @@ async fn a_removed_server_gets_no_keys_in_the_name_of_its_replacement() {
     member.shut_down().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    // As after a rotation on either side, its CAs have other names than those of the cluster.
+    let old = Pki::of_server(&path("b")).unwrap();
+    let mut exchange = old.successors(crate::pki::AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap();
+    exchange.phase = crate::pki::exchange::Phase::Sign;
+    old.apply(&exchange).unwrap();
+    old.renew_due().unwrap();
+    old.ensure_server("b", &[]).unwrap();
+
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
+    member.shut_down().await;
+    let pki = Pki::of_server(&path("b")).unwrap();
+    pki.ensure_server("b", &[]).unwrap();
+    assert!(pki.accepts("store-ca", "b.store") && pki.accepts("ca", "admin"));
+}
+
 #[tokio::test]
 async fn no_token_is_created_without_a_quorum() {
     let folder = tempfile::tempdir().unwrap();

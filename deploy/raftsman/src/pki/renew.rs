@@ -55,6 +55,22 @@ impl Pki {
         Ok(renewed)
     }
 
+    /// Deletes the certificates that the cluster CA and the store CA have signed, before other CAs take their place. Afterwards
+    /// they would count as those of another organization, which are kept.
+    ///
+    /// # Errors
+    /// A file cannot be read or deleted.
+    pub(crate) fn delete_leaves(&self) -> Result<()> {
+        let _lock = self.lock()?;
+        for (name, facts) in self.leaves()? {
+            if self.authority_of(&facts).is_some_and(|authority| AUTHORITIES.contains(&authority)) {
+                let path = self.certificate_file(&name);
+                std::fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// The certificates of servers and clients that have a key here.
     fn leaves(&self) -> Result<Vec<(String, Facts)>> {
         let mut certificates = self.certificates()?;
