@@ -66,6 +66,8 @@ struct Settings {
     virtual_address: Option<std::net::Ipv4Addr>,
     pod_pools: Vec<controllers::node_ipam::Pool>,
     access: crate::config::AccessSettings,
+    /// False with another file of encryption keys. The one in the folder `pki` can then have keys that were replaced.
+    uses_own_encryption_file: bool,
 }
 
 #[derive(Default)]
@@ -101,6 +103,7 @@ impl Admission {
             service_cidr: config.service_cidr,
             pod_pools: config.pod_pools.clone(),
             access: config.access.clone(),
+            uses_own_encryption_file: config.encryption.file.as_ref().is_none_or(|file| *file == pki.encryption_file()),
             virtual_address: config.virtual_address,
             service_node_port_range: format!("{}-{}", config.node_ports.start(), config.node_ports.end()),
         };
@@ -299,7 +302,7 @@ impl Admission {
         }
         files.insert("service-account.key".to_owned(), self.pki.service_account_key()?);
         let encryption = self.pki.encryption_file();
-        if encryption.is_file() {
+        if self.settings.uses_own_encryption_file && encryption.is_file() {
             files.insert(ENCRYPTION_FILE.to_owned(), files::read_private(&encryption)?);
         }
         let members = self.members.peer_urls();

@@ -33,10 +33,14 @@ fn free_port() -> u16 {
 
 /// A server of one member that admits others, on free ports.
 pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member, daemon::Supervisor) {
+    admission_with(data_dir, "").await
+}
+
+async fn admission_with(data_dir: &Path, rest: &str) -> (Arc<Admission>, store::Member, daemon::Supervisor) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let ports = format!("peer-port = {}\njoin-port = {}", free_port(), free_port());
     let tokens = "service-account-issuer = 'https://old.example'\nservice-account-extend-token-expiration = false";
-    let config = settings(data_dir, &format!("{ports}\n{tokens}")).resolve().unwrap();
+    let config = settings(data_dir, &format!("{ports}\n{tokens}\n{rest}")).resolve().unwrap();
     let pki = Pki::create(&data_dir.join("pki")).unwrap();
     pki.ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
     let supervisor = daemon::Supervisor::new();
@@ -170,6 +174,20 @@ async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() 
     let pki = Pki::of_server(&path("b")).unwrap();
     pki.ensure_server("b", &[]).unwrap();
     assert!(pki.accepts("store-ca", "b.store") && pki.accepts("ca", "admin"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_server_gets_no_encryption_keys_that_the_cluster_does_not_use() {
+    for (rest, is_sent) in [("", true), ("encryption-provider-config = '/other.yaml'", false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let (admission, member, _supervisor) = admission_with(&path("a"), rest).await;
+        crate::files::write_private(&path("a/pki/encryption.yaml"), b"keys").unwrap();
+        let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+        join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
+        member.shut_down().await;
+        assert_eq!(path("b/pki/encryption.yaml").exists(), is_sent, "{rest}");
+    }
 }
 
 #[tokio::test]
