@@ -45,7 +45,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
     let Some(address) = settings.join.clone() else { return Ok((settings, false)) };
     let token: Token = settings.token.as_deref().context("--join needs --token")?.parse()?;
     ensure!(
-        !data_dir.join("store").exists(),
+        !["store", crate::server::etcd::FOLDER].iter().any(|name| data_dir.join(name).exists()),
         "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folder node/, \
          which has the files of local volumes",
         data_dir.display()

@@ -209,3 +209,12 @@ async fn no_token_is_created_without_a_quorum() {
     assert!(error.to_string().contains("no quorum"), "{error:#}");
     member.shut_down().await;
 }
+
+#[tokio::test]
+async fn a_server_with_its_state_in_etcd_does_not_join() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir(folder.path().join(crate::server::etcd::FOLDER)).unwrap();
+    let token = Token { secret: [1; 16], ca_hash: [1; 32] }.to_string();
+    let error = join(folder.path(), "https://127.0.0.1:1", &token, "b").await.unwrap_err();
+    assert!(error.to_string().contains("has the data of another cluster"), "{error:#}");
+}
