@@ -92,6 +92,12 @@ impl Pki {
     /// # Errors
     /// A CA key is missing, or a file cannot be written.
     pub(crate) fn ensure_server(&self, name: &str, names: &[String]) -> Result<()> {
+        self.ensure_member(name, names, &[])
+    }
+
+    /// [`Self::ensure_server`], with the hosts of these URLs in the store certificate. Other members verify it for the host that
+    /// they call.
+    pub(crate) fn ensure_member(&self, name: &str, names: &[String], peer_urls: &[String]) -> Result<()> {
         Self::check_name(name)?;
         let _lock = self.lock()?;
         let mut api: Vec<String> =
@@ -110,19 +116,11 @@ impl Pki {
             ..server(&format!("system:node:{name}"), Use::Server, local.clone())
         };
         self.ensure("ca", &format!("{name}.kubelet"), &kubelet)?;
+        // Without the key, the operator provides the certificate. It can match the hosts with a wildcard.
+        if self.key_file("store-ca").is_file() {
+            local.extend(peer_urls.iter().filter_map(|url| host(url)));
+        }
         self.ensure("store-ca", &format!("{name}.store"), &server(name, Use::Both, local))
-    }
-
-    /// Adds the hosts of its peer URLs to the store certificate of a server. The other members verify it for the host that they call.
-    ///
-    /// # Errors
-    /// As for [`Self::ensure_server`].
-    pub(crate) fn ensure_peer_hosts(&self, name: &str, urls: &[String]) -> Result<()> {
-        let _lock = self.lock()?;
-        // The store reports invalid URLs.
-        let urls = urls.iter().filter_map(|url| url.parse::<http::Uri>().ok());
-        let names = urls.filter_map(|url| url.host().map(|host| host.trim_matches(['[', ']']).to_owned())).collect();
-        self.ensure("store-ca", &format!("{name}.store"), &Leaf { names, ..Leaf::server(name, Use::Both) })
     }
 
     /// The identity towards extension API servers. It is created, with a new authority, if the certificate of that is missing.
@@ -155,4 +153,10 @@ impl Pki {
         };
         self.sign("ca", &leaf, issue::LEAF_LIFETIME)
     }
+}
+
+/// The host of a URL, as a name in a certificate. `None` for an invalid URL, which the store reports.
+fn host(url: &str) -> Option<String> {
+    let url: http::Uri = url.parse().ok()?;
+    Some(url.host()?.trim_matches(['[', ']']).to_owned())
 }

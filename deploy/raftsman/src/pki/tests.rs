@@ -66,6 +66,15 @@ fn a_server_keeps_the_names_that_were_signed_in_advance() {
 }
 
 #[test]
+fn a_store_certificate_is_kept_without_the_key_of_its_authority() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = Pki::create(folder.path()).unwrap();
+    pki.ensure_server("a", &["*.example.com".to_owned()]).unwrap();
+    std::fs::remove_file(pki.key_file("store-ca")).unwrap();
+    pki.ensure_member("a", &[], &["https://a.example.com:2380".to_owned()]).unwrap();
+}
+
+#[test]
 fn a_key_that_others_can_read_prevents_the_start() {
     use std::os::unix::fs::PermissionsExt;
     let folder = tempfile::tempdir().unwrap();

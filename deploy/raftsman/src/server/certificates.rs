@@ -220,11 +220,10 @@ pub(super) async fn renew_during_start(pki: &Pki) -> Infallible {
 /// Signs the certificates that are due, missing, or lack a name of this server.
 fn renew(config: &Config, pki: &Pki, names: &[String]) -> Result<()> {
     pki.renew_due()?;
-    pki.ensure_server(&config.name, names)?;
     let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
     let urls: Vec<String> = own.map(|(_, url)| url.clone()).collect();
     // A server that began alone publishes the URLs on which it listens.
-    pki.ensure_peer_hosts(&config.name, if urls.is_empty() { &config.listen_peer_urls } else { &urls })
+    pki.ensure_member(&config.name, names, if urls.is_empty() { &config.listen_peer_urls } else { &urls })
 }
 
 /// Confirms a phase. In the last phase, first removes the old CA from the ConfigMap of extension API servers. The periodic sync is not
