@@ -7,6 +7,10 @@ use crate::files;
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
 
+/// Maximum number of former names that a certificate keeps. A server whose address or host name changes adds one each time. The
+/// oldest ones are kept, because they include those of `raftsman pki`.
+pub(super) const KEPT_NAMES_MAX: usize = 64;
+
 impl Pki {
     /// Renews all certificates that are due, or whose authority has been replaced, also copies of those of other servers.
     ///
@@ -88,8 +92,8 @@ impl Pki {
         AUTHORITIES.into_iter().chain([FRONT_PROXY_CA]).find(has_signed)
     }
 
-    /// Signs a certificate unless it is current. It keeps its names, because the server does not know those that `raftsman pki` was
-    /// given. The caller holds the lock.
+    /// Signs a certificate unless it is current. It keeps the names that this authority has signed before, because the server does
+    /// not know those that `raftsman pki` was given. The caller holds the lock.
     pub(super) fn ensure(&self, authority: &str, name: &str, leaf: &Leaf) -> Result<()> {
         let (mut leaf, mut lifetime) = (leaf.clone(), issue::LEAF_LIFETIME);
         if let Ok(existing) = files::read(&self.certificate_file(name))
@@ -100,8 +104,12 @@ impl Pki {
                 return Ok(());
             }
             lifetime = facts.lifetime();
-            leaf.names.retain(|wanted| !facts.names.contains(&read::canonical(wanted)));
-            leaf.names.extend(facts.names);
+            if self.authority_of(&facts) == Some(authority) {
+                let mut kept = facts.names;
+                kept.truncate(KEPT_NAMES_MAX);
+                leaf.names.retain(|wanted| !kept.contains(&read::canonical(wanted)));
+                leaf.names = [kept, leaf.names].concat();
+            }
         }
         self.write(name, &self.sign(authority, &leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?)
     }

@@ -66,6 +66,31 @@ fn a_server_keeps_the_names_that_were_signed_in_advance() {
 }
 
 #[test]
+fn changing_names_replace_each_other_in_a_full_certificate() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = Pki::create(folder.path()).unwrap();
+    let first: Vec<String> = (0..renew::KEPT_NAMES_MAX).map(|index| format!("name-{index}")).collect();
+    pki.ensure_server("a", &first).unwrap();
+    for name in ["former", "present"] {
+        pki.ensure_server("a", &[name.to_owned()]).unwrap();
+    }
+    let names = Facts::of(&pki.pair("a.apiserver").unwrap().certificate).unwrap().names;
+    assert_eq!(["name-0", "former", "present"].map(|name| names.contains(&name.to_owned())), [true, false, true]);
+}
+
+#[test]
+fn the_names_in_a_certificate_of_another_organization_are_not_signed() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = Pki::create(folder.path()).unwrap();
+    let other = issue::authority("other", AUTHORITY_LIFETIME).unwrap();
+    let leaf = issue::Leaf { names: vec!["*.example.com".to_owned()], ..issue::Leaf::server("a", Use::Server) };
+    pki.write("a.apiserver", &issue::leaf(&other, &leaf, issue::LEAF_LIFETIME).unwrap()).unwrap();
+    pki.ensure_server("a", &[]).unwrap();
+    let names = Facts::of(&pki.pair("a.apiserver").unwrap().certificate).unwrap().names;
+    assert!(!names.contains(&leaf.names[0]), "{names:?}");
+}
+
+#[test]
 fn a_store_certificate_is_kept_without_the_key_of_its_authority() {
     let folder = tempfile::tempdir().unwrap();
     let pki = Pki::create(folder.path()).unwrap();
