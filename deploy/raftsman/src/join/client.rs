@@ -55,6 +55,13 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
     let settings = runtime.block_on(async {
         let joining = request(&settings, &address, &token);
         let (own, response) = tokio::time::timeout(TIMEOUT, joining).await.context("no response in time")??;
+        // The server would use this file without a flag, and the others could not read its Secrets.
+        let keys = data_dir.join("pki").join(ENCRYPTION_FILE);
+        ensure!(
+            !keys.exists() || response.files.contains_key(ENCRYPTION_FILE) || settings.encryption_provider_config.is_some(),
+            "the cluster does not use {}: move it away, or name the file of the cluster with --encryption-provider-config",
+            keys.display()
+        );
         save(&data_dir, &response)?;
         anyhow::Ok(settings.or(own).or(Settings {
             initial_cluster: Some(response.initial_cluster),
@@ -137,10 +144,10 @@ fn save(data_dir: &Path, response: &Response) -> Result<()> {
     let pki = data_dir.join("pki");
     files::create_private_folder(&pki)?;
     // A server that joins again can have missed a rotation of the CAs.
-    if let Ok(old) = Pki::open(&pki)
-        && response.files.get("ca.crt") != Some(&old.ca_certificate()?)
+    if let Ok(old) = files::read(&pki.join("ca.crt"))
+        && response.files.get("ca.crt") != Some(&old)
     {
-        old.delete_leaves()?;
+        Pki::open(&pki)?.delete_leaves()?;
     }
     for name in OPTIONAL_FILES {
         if let Some(content) = response.files.get(name) {

@@ -190,6 +190,21 @@ async fn a_joining_server_gets_no_encryption_keys_that_the_cluster_does_not_use(
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_does_not_join_with_encryption_keys_that_the_cluster_lacks() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    let keys = Pki::of_server(&path("b")).unwrap().encryption_file();
+    crate::files::write_private(&keys, b"keys").unwrap();
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let error = join(&path("b"), &url, &token.to_string(), "b").await.unwrap_err();
+    assert!(format!("{error:#}").contains("the cluster does not use"), "{error:#}");
+    std::fs::remove_file(keys).unwrap();
+    join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
+    member.shut_down().await;
+}
+
 #[tokio::test]
 async fn no_token_is_created_without_a_quorum() {
     let folder = tempfile::tempdir().unwrap();
