@@ -116,8 +116,8 @@ impl Pki {
             ..server(&format!("system:node:{name}"), Use::Server, local.clone())
         };
         self.ensure("ca", &format!("{name}.kubelet"), &kubelet)?;
-        // Without the key, the operator provides the certificate. It can match the hosts with a wildcard.
-        if self.key_file("store-ca").is_file() {
+        // Without the CA's key, the operator provides the certificate. It can match the hosts with a wildcard.
+        if self.signer("store-ca").is_ok() {
             local.extend(peer_urls.iter().filter_map(|url| host(url)));
         }
         self.ensure("store-ca", &format!("{name}.store"), &server(name, Use::Both, local))
