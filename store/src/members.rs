@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use store_client::Result;
 
-use crate::config::DEFAULT_PEER_URL;
 use crate::error::StartError;
 use crate::peer::PeerListener;
 use crate::raft::{MemberChange, Node, Replica};
@@ -20,15 +19,21 @@ impl Members {
         Self { replica, peers }
     }
 
-    /// Makes this member reachable for others at these URLs, if it was alone so far. They are opened again at the next start.
+    /// Makes this member reachable for others at these URLs, if it is alone. They replace URLs at which it no longer listens, and
+    /// are opened again at the next start.
     ///
     /// # Errors
     /// An address cannot be listened on, or the cluster does not accept the URLs.
     pub async fn serve_others(&self, urls: &[String]) -> std::result::Result<(), StartError> {
         self.peers.open(urls).await?;
         let own = self.replica.identity().member_id;
-        let is_unreachable = |(id, node, _): &(u64, Node, bool)| *id == own && node.peer_urls == [DEFAULT_PEER_URL];
-        if self.replica.members().iter().any(is_unreachable) {
+        let addresses = self.peers.addresses.lock().clone();
+        let is_open = |url: &String| addresses.iter().any(|address| url.ends_with(&format!("//{address}")));
+        let members = self.replica.members();
+        if let [(id, node, _)] = members.as_slice()
+            && *id == own
+            && !node.peer_urls.iter().any(is_open)
+        {
             let updated = self.update(own, urls.to_vec()).await;
             updated.map_err(|error| StartError::Raft(format!("failed to publish the peer URLs: {error}")))?;
         }

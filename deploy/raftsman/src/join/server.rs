@@ -96,10 +96,7 @@ impl Admission {
             server: config.name.clone(),
             bind_address: config.bind_address,
             join_address: SocketAddr::new(address, config.join_port),
-            peer_urls: match config.listen_peer_urls.is_empty() {
-                true => vec![format!("https://{}", SocketAddr::new(address, config.peer_port))],
-                false => config.listen_peer_urls.clone(),
-            },
+            peer_urls: peer_urls(config),
             service_cidr: config.service_cidr,
             pod_pools: config.pod_pools.clone(),
             access: config.access.clone(),
@@ -331,6 +328,14 @@ impl Admission {
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),
         })
     }
+}
+
+/// The URLs at which other servers reach this one, according to its settings.
+fn peer_urls(config: &Config) -> Vec<String> {
+    let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
+    let named: Vec<String> = own.map(|(_, url)| url.clone()).collect();
+    let given = [named, config.listen_peer_urls.clone()].into_iter().find(|urls| !urls.is_empty());
+    given.unwrap_or_else(|| vec![format!("https://{}", SocketAddr::new(config.advertise_address, config.peer_port))])
 }
 
 impl Invitations {

@@ -124,6 +124,24 @@ async fn the_port_is_open_only_while_a_token_is_valid() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_that_is_alone_gives_its_present_address_to_a_new_one() {
+    let named = format!("default=https://127.0.0.1:{}", free_port());
+    let with_name = format!("listen-peer-urls = 'https://0.0.0.0:1'\ninitial-cluster = '{named}'");
+    for (rest, expected) in [("", "default=https://127.0.0.1:"), (with_name.as_str(), named.as_str())] {
+        let folder = tempfile::tempdir().unwrap();
+        let (admission, member, _supervisor) = admission_with(&folder.path().join("a"), rest).await;
+        // A reset and the removal of all other members keep the URL.
+        let former = vec!["https://192.0.2.1:2380".to_owned()];
+        member.members().update(member.status().identity.member_id, former).await.unwrap();
+        let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+        let joined = join(&folder.path().join("b"), &url, &token.to_string(), "b").await.unwrap();
+        member.shut_down().await;
+        let cluster = joined.initial_cluster.unwrap();
+        assert!(cluster.contains(expected), "{cluster}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_server_cannot_use_its_token_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
