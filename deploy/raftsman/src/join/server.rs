@@ -111,7 +111,7 @@ impl Admission {
     /// Creates a token, and opens the port if it is closed. Returns the URL for `--join` and the token.
     ///
     /// # Errors
-    /// The cluster has no quorum, there are too many valid tokens, or the port cannot be opened.
+    /// The cluster has no quorum, this server has no address for others, there are too many valid tokens, or the port cannot be opened.
     pub(crate) async fn invite(self: &Arc<Self>, ttl: Duration) -> Result<(String, Token)> {
         ensure!(ttl <= TTL_MAX, "a token is valid for at most {} h", TTL_MAX.as_secs() / 3600);
         if let Err(error) = self.members.confirm_quorum().await {
@@ -121,6 +121,14 @@ impl Admission {
                  `raftsman member reset`"
             );
         }
+        let is_wildcard = |url: &String| url.contains("//0.0.0.0:") || url.contains("//[::]:");
+        // Only a server that is alone publishes these URLs.
+        ensure!(
+            self.members.peer_urls().len() > 1 || !self.settings.peer_urls.iter().any(is_wildcard),
+            "other servers cannot reach this one at {}: start it with --advertise-address, and name that address in \
+             --listen-peer-urls or --initial-cluster if you use them",
+            self.settings.peer_urls.join(",")
+        );
         let ca = CertificateDer::from_pem_slice(self.pki.signer("ca")?.certificate.as_bytes())?;
         let token = Token { secret: rand::random(), ca_hash: hash(&ca) };
         let mut invitations = self.invitations.lock().await;

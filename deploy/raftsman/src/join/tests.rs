@@ -142,6 +142,17 @@ async fn a_server_that_is_alone_gives_its_present_address_to_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_without_an_address_for_others_creates_no_token() {
+    for rest in ["bind-address = '0.0.0.0'", "listen-peer-urls = 'https://[::]:1'"] {
+        let folder = tempfile::tempdir().unwrap();
+        let (admission, member, _supervisor) = admission_with(&folder.path().join("a"), rest).await;
+        let error = admission.invite(Duration::from_secs(600)).await.unwrap_err();
+        member.shut_down().await;
+        assert!(error.to_string().contains("--advertise-address"), "{error:#}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_server_cannot_use_its_token_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
