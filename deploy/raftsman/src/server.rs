@@ -62,11 +62,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         Some(path) => read_settings(path)?,
         None => Default::default(),
     };
-    let settings = arguments.settings.or(file);
+    let settings = arguments.settings.clone().or(file);
     let needs_store =
         [&settings.join, &settings.initial_cluster, &settings.backup_interval].iter().any(|flag| flag.is_some());
     ensure!(settings.etcd_servers.is_none() || !needs_store, "--etcd-servers: members and backups are left to etcd");
-    let (settings, has_joined) = join::client::join(settings)?;
+    let (settings, has_joined) = join::client::join(settings, arguments.settings)?;
     let config = Config { has_joined, ..settings.resolve()? };
     logs::init(config.log_format, DEFAULT_LOG_FILTER);
     if is_completed | restore::finish(&config.data_dir)? {

@@ -31,11 +31,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Joins the cluster that the settings name, unless the server did so before. Returns the settings with those of the cluster, and
-/// true if this server has joined one.
+/// true if this server has joined one. `flags` are those of the settings that came from the command line. Later starts keep them,
+/// but not the others, so that removing a line from the configuration file has an effect.
 ///
 /// # Errors
 /// The cluster cannot be reached or rejects the server, or the data directory belongs to another cluster.
-pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
+pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, bool)> {
     let data_dir = settings.data_dir();
     let joined = data_dir.join(JOINED_FILE);
     if joined.is_file() {
@@ -52,7 +53,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
     );
     files::claim_data_dir(&data_dir)?;
     let runtime = crate::runtimes::one()?;
-    let settings = runtime.block_on(async {
+    let found = runtime.block_on(async {
         let joining = request(&settings, &address, &token);
         let (own, response) = tokio::time::timeout(TIMEOUT, joining).await.context("no response in time")??;
         // The server would use this file without a flag, and the others could not read its Secrets.
@@ -63,7 +64,7 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             keys.display()
         );
         save(&data_dir, &response)?;
-        anyhow::Ok(settings.or(own).or(Settings {
+        anyhow::Ok(own.or(Settings {
             initial_cluster: Some(response.initial_cluster),
             service_cidr: Some(response.service_cidr),
             service_node_port_range: Some(response.service_node_port_range),
@@ -77,10 +78,12 @@ pub(crate) fn join(settings: Settings) -> Result<(Settings, bool)> {
             ..Settings::default()
         }))
     });
-    let settings = settings.with_context(|| format!("failed to join the cluster at {address}"))?;
+    let found = found.with_context(|| format!("failed to join the cluster at {address}"))?;
+    // An upgrade ends with the removal of this flag.
+    let kept = Settings { max_cluster_version: None, ..flags }.or(found.clone());
     // Last, because its presence ends the join.
-    files::write_private(&joined, settings.to_toml()?.as_bytes())?;
-    Ok((settings, true))
+    files::write_private(&joined, kept.to_toml()?.as_bytes())?;
+    Ok((settings.or(found), true))
 }
 
 /// Returns the settings that depend on this machine's address, and the response of the cluster.

@@ -58,7 +58,7 @@ async fn join_from(data_dir: &Path, url: &str, token: &str, name: &str, peer_por
     let rest = format!("join = {url:?}\ntoken = {token:?}\nname = {name:?}\npeer-port = {peer_port}");
     let settings = settings(data_dir, &rest);
     // It has a runtime of its own.
-    let joined = tokio::task::spawn_blocking(move || client::join(settings)).await.unwrap()?;
+    let joined = tokio::task::spawn_blocking(move || client::join(settings.clone(), settings)).await.unwrap()?;
     assert!(joined.1);
     Ok(joined.0)
 }
@@ -150,6 +150,25 @@ async fn a_server_without_an_address_for_others_creates_no_token() {
         member.shut_down().await;
         assert!(error.to_string().contains("--advertise-address"), "{error:#}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joined_server_keeps_neither_its_configuration_file_nor_the_limit_of_the_cluster_version() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let of_b = |rest: &str| settings(&folder.path().join("b"), rest);
+    let flags = of_b(&format!("join = '{url}'\ntoken = '{token}'\nno-node = true\nmax-cluster-version = 3"));
+    let file = of_b("name = 'b'\npeer-port = 1\noidc-issuer-url = 'https://a.example'");
+    let joining = tokio::task::spawn_blocking(move || client::join(flags.clone().or(file), flags));
+    let (first, _) = joining.await.unwrap().unwrap();
+    member.shut_down().await;
+    assert_eq!((first.max_cluster_version, first.oidc_issuer_url.is_some()), (Some(3), true));
+
+    let (later, _) = client::join(of_b(""), Settings::default()).unwrap();
+    assert_eq!((later.max_cluster_version, later.oidc_issuer_url), (None, None));
+    assert_eq!((later.no_node, later.name.as_deref()), (true, Some("b")));
+    assert_eq!(later.initial_cluster, first.initial_cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

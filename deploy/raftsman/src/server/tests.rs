@@ -51,7 +51,10 @@ fn a_directory_that_another_user_has_prepared_in_a_shared_one_is_not_used() {
     }
     let joined = Settings { data_dir: Some(path("foreign")), ..Settings::default() };
     let claimed = ["foreign", "foreign/below", "link/"].map(|name| crate::files::claim_data_dir(&path(name)));
-    let read = [super::read_settings(&path("config.toml")).map(drop), crate::join::client::join(joined).map(drop)];
+    let read = [
+        super::read_settings(&path("config.toml")).map(drop),
+        crate::join::client::join(joined, Settings::default()).map(drop),
+    ];
     for outcome in claimed.into_iter().chain(read) {
         let error = format!("{:#}", outcome.expect_err("it belongs to another user"));
         assert!(error.contains("belongs to the user 54321"), "{error}");
