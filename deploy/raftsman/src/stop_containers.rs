@@ -81,9 +81,10 @@ fn wait_for_lock(data_dir: &Path, mut pause: impl FnMut()) -> Result<File> {
 
 /// The lock of the server or agent, so that it cannot start meanwhile.
 fn lock(data_dir: &Path) -> Result<File> {
-    let mut folders = [("an agent", agent::FOLDER), ("a server", etcd::FOLDER)].into_iter();
-    let (owner, path) =
-        folders.find(|(_, folder)| data_dir.join(folder).is_dir()).unwrap_or(("a server", "store/lock"));
+    let locks = [("an agent", agent::FOLDER), ("a server", etcd::FOLDER), ("a server", "store/lock")];
+    let found = locks.into_iter().find(|(_, path)| data_dir.join(path).exists());
+    // A directory that was emptied for another join has none, but its containers still run.
+    let (owner, path) = found.unwrap_or(("another command", "."));
     files::lock(&data_dir.join(path), || format!("{owner} is running on {}", data_dir.display()))
 }
 
@@ -108,6 +109,17 @@ mod tests {
         mounts::unmount_all(node.path()).unwrap();
         unmounted.unwrap();
         assert_eq!(left, [true, true, false, false]);
+    }
+
+    #[test]
+    fn an_emptied_data_directory_can_be_locked() {
+        let data_dir = tempfile::tempdir().unwrap();
+        lock(data_dir.path()).unwrap();
+        fs::create_dir(data_dir.path().join("store")).unwrap();
+        fs::write(data_dir.path().join("store/lock"), "").unwrap();
+        let _held = lock(data_dir.path()).unwrap();
+        let error = lock(data_dir.path()).unwrap_err().to_string();
+        assert!(error.starts_with("a server is running on "), "{error}");
     }
 
     #[test]
