@@ -19,25 +19,30 @@ impl Members {
         Self { replica, peers }
     }
 
-    /// Makes this member reachable for others at these URLs, if it is alone. They replace URLs at which it no longer listens, and
-    /// are opened again at the next start.
+    /// Makes this member reachable for others at these URLs, if it is the only voter. They replace URLs at which it no longer
+    /// listens, and are opened again at the next start.
     ///
     /// # Errors
     /// An address cannot be listened on, or the cluster does not accept the URLs.
     pub async fn serve_others(&self, urls: &[String]) -> std::result::Result<(), StartError> {
         self.peers.open(urls).await?;
         let own = self.replica.identity().member_id;
-        let addresses = self.peers.addresses.lock().clone();
+        let mut addresses = self.peers.addresses.lock().clone();
+        // Other machines cannot connect to 0.0.0.0.
+        addresses.retain(|address| !address.ip().is_unspecified());
         let is_open = |url: &String| addresses.iter().any(|address| url.ends_with(&format!("//{address}")));
-        let members = self.replica.members();
-        if let [(id, node, _)] = members.as_slice()
-            && *id == own
-            && !node.peer_urls.iter().any(is_open)
-        {
+        let is_stale = |(id, node, _): &(u64, Node, bool)| *id == own && !node.peer_urls.iter().any(is_open);
+        if self.is_only_voter() && self.replica.members().iter().any(is_stale) {
             let updated = self.update(own, urls.to_vec()).await;
             updated.map_err(|error| StartError::Raft(format!("failed to publish the peer URLs: {error}")))?;
         }
         Ok(())
+    }
+
+    /// True if this member votes and all others are learners, as far as it knows.
+    pub fn is_only_voter(&self) -> bool {
+        let voters = self.replica.members().into_iter().filter(|(_, _, is_learner)| !is_learner);
+        voters.map(|(id, _, _)| id).eq([self.replica.identity().member_id])
     }
 
     /// Uses the present certificate files for further requests to the other members. Without this, a connection keeps the old

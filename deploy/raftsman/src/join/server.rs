@@ -121,14 +121,7 @@ impl Admission {
                  `raftsman member reset`"
             );
         }
-        let is_wildcard = |url: &String| url.contains("//0.0.0.0:") || url.contains("//[::]:");
-        // Only a server that is alone publishes these URLs.
-        ensure!(
-            self.members.peer_urls().len() > 1 || !self.settings.peer_urls.iter().any(is_wildcard),
-            "other servers cannot reach this one at {}: start it with --advertise-address, and name that address in \
-             --listen-peer-urls or --initial-cluster if you use them",
-            self.settings.peer_urls.join(",")
-        );
+        self.check_own_urls()?;
         let ca = CertificateDer::from_pem_slice(self.pki.signer("ca")?.certificate.as_bytes())?;
         let token = Token { secret: rand::random(), ca_hash: hash(&ca) };
         let mut invitations = self.invitations.lock().await;
@@ -154,6 +147,18 @@ impl Admission {
             member_id: None,
         });
         Ok((format!("https://{}", self.settings.join_address), token))
+    }
+
+    /// Fails if a join would publish a peer URL such as `https://0.0.0.0:2380`. With other voters, a server keeps its URLs.
+    fn check_own_urls(&self) -> Result<()> {
+        let is_wildcard = |url: &String| url.contains("//0.0.0.0:") || url.contains("//[::]:");
+        ensure!(
+            !self.members.is_only_voter() || !self.settings.peer_urls.iter().any(is_wildcard),
+            "other servers cannot reach this one at {}: start it with --advertise-address, and name that address in \
+             --listen-peer-urls or --initial-cluster if you use them",
+            self.settings.peer_urls.join(",")
+        );
+        Ok(())
     }
 
     /// The chain has the CA's certificate, by whose hash new servers recognize the cluster; both while the CA is replaced.
@@ -284,6 +289,10 @@ impl Admission {
     /// has all keys already: a client that sends its name and URL must not get them.
     async fn add(&self, (name, peer_url): &(String, String), existing: Option<u64>) -> Result<u64> {
         Pki::check_name(name)?;
+        // The other voters may have been removed since the token was created.
+        self.check_own_urls()?;
+        // Also for an existing member, whose first attempt may have failed because of an old URL.
+        self.members.serve_others(&self.settings.peer_urls).await?;
         if let Some(id) = existing {
             ensure!(!self.members.has_started(name), "the server {name:?} has joined already");
             return Ok(id);
@@ -291,7 +300,6 @@ impl Admission {
         if self.members.peer_urls().iter().any(|(member, _)| member == name) {
             bail!("the cluster has a server named {name:?} already: choose another --name, or replace that server");
         }
-        self.members.serve_others(&self.settings.peer_urls).await?;
         Ok(self.members.add(name, vec![peer_url.clone()], true).await?)
     }
 

@@ -142,6 +142,19 @@ async fn a_server_that_is_alone_gives_its_present_address_to_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_that_got_an_unusable_address_gets_the_present_one_when_it_joins_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    member.members().serve_others(&[format!("https://0.0.0.0:{}", free_port())]).await.unwrap();
+    member.members().add("b", vec!["https://127.0.0.1:1".to_owned()], true).await.unwrap();
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let joined = join(&folder.path().join("b"), &url, &token.to_string(), "b").await.unwrap();
+    member.shut_down().await;
+    let cluster = joined.initial_cluster.unwrap();
+    assert!(cluster.contains("default=https://127.0.0.1:"), "{cluster}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_an_address_for_others_creates_no_token() {
     for rest in ["bind-address = '0.0.0.0'", "listen-peer-urls = 'https://[::]:1'"] {
         let folder = tempfile::tempdir().unwrap();
