@@ -350,8 +350,14 @@ impl Admission {
 fn peer_urls(config: &Config) -> Vec<String> {
     let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
     let named: Vec<String> = own.map(|(_, url)| url.clone()).collect();
-    let given = [named, config.listen_peer_urls.clone()].into_iter().find(|urls| !urls.is_empty());
-    given.unwrap_or_else(|| vec![format!("https://{}", SocketAddr::new(config.advertise_address, config.peer_port))])
+    // The operator can name a public address in `--initial-cluster`. After a join, it only has the address of the first start.
+    if !named.is_empty() && !config.has_joined {
+        named
+    } else if !config.listen_peer_urls.is_empty() {
+        config.listen_peer_urls.clone()
+    } else {
+        vec![format!("https://{}", SocketAddr::new(config.advertise_address, config.peer_port))]
+    }
 }
 
 impl Invitations {
@@ -378,6 +384,14 @@ mod tests {
     fn the_addresses_of_an_ipv6_network_count_as_one() {
         let clients = ["2001:db8:0:1::1", "2001:db8::1", "2001:db8::2"];
         assert_eq!(expendable(clients.map(|address| address.parse::<IpAddr>().unwrap()).into_iter()), 1);
+    }
+
+    #[test]
+    fn a_joined_server_does_not_publish_the_address_of_its_first_start() {
+        let text = "initial-cluster = 'default=https://192.0.2.1:1'\nlisten-peer-urls = 'https://192.0.2.2:1'";
+        let config = toml::from_str::<crate::config::Settings>(text).unwrap().resolve().unwrap();
+        assert_eq!(peer_urls(&config), ["https://192.0.2.1:1"]);
+        assert_eq!(peer_urls(&Config { has_joined: true, ..config }), ["https://192.0.2.2:1"]);
     }
 
     #[tokio::test]
