@@ -31,8 +31,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Joins the cluster that the settings name, unless the server did so before. Returns the settings with those of the cluster, and
-/// true if this server has joined one. `flags` are those of the settings that came from the command line. Later starts keep them,
-/// but not the others, so that removing a line from the configuration file has an effect.
+/// true if this server has joined one. `settings` are the command line and the configuration file, `flags` only the command line.
+///
+/// A join saves the flags for later starts. It does not save the file, so that removing a line from it has an effect.
 ///
 /// # Errors
 /// The cluster cannot be reached or rejects the server, or the data directory belongs to another cluster.
@@ -53,7 +54,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     );
     files::claim_data_dir(&data_dir)?;
     let runtime = crate::runtimes::one()?;
-    let found = runtime.block_on(async {
+    let from_join = runtime.block_on(async {
         let joining = request(&settings, &address, &token);
         let (own, response) = tokio::time::timeout(TIMEOUT, joining).await.context("no response in time")??;
         // The server would use this file without a flag, and the others could not read its Secrets.
@@ -78,12 +79,12 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
             ..Settings::default()
         }))
     });
-    let found = found.with_context(|| format!("failed to join the cluster at {address}"))?;
-    // An upgrade ends with the removal of this flag.
-    let kept = Settings { max_cluster_version: None, ..flags }.or(found.clone());
+    let from_join = from_join.with_context(|| format!("failed to join the cluster at {address}"))?;
+    // Operators end an upgrade by removing `--max-cluster-version`, so it must not be saved.
+    let kept = Settings { max_cluster_version: None, ..flags }.or(from_join.clone());
     // Last, because its presence ends the join.
     files::write_private(&joined, kept.to_toml()?.as_bytes())?;
-    Ok((settings.or(found), true))
+    Ok((settings.or(from_join), true))
 }
 
 /// Returns the settings that depend on this machine's address, and the response of the cluster.
