@@ -102,7 +102,7 @@ async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<No
     }
 }
 
-/// Removes routes, VXLAN device and rules, after all pods have stopped.
+/// Removes routes, devices and rules, after all pods have stopped.
 pub async fn remove() {
     // Each command fails if there is nothing to remove.
     for family in ["-4", "-6"] {
@@ -111,6 +111,10 @@ pub async fn remove() {
     let _ = programs::run("ip", &["link", "delete", plan::VXLAN]).await;
     let _ = programs::run("nft", &["delete", "table", plan::TABLE]).await;
     loopback::remove().await;
+    // Its route would win over that of a later bridge with the same range. Pods that were not stopped still need it.
+    if programs::run("ip", &["link", "show", "master", BRIDGE]).await.is_ok_and(|ports| ports.is_empty()) {
+        let _ = programs::run("ip", &["link", "delete", BRIDGE]).await;
+    }
 }
 
 impl Network {

@@ -262,6 +262,23 @@ fn the_network_is_removed_if_containerd_cannot_start() -> Result<()> {
     Programs::new()?.run_isolated(STOP_WITHOUT_CONTAINERD)
 }
 
+/// Runs `stop-containers` with a broken containerd, first while a pod is connected to the bridge.
+const STOP_WITH_BRIDGE: &str = r#"mount -t tmpfs none /run
+mkdir -p node/containerd/config.toml
+ip link add raftsman0 type bridge
+ip link add name to-pod master raftsman0 type veth peer name in-pod
+"$2" stop-containers --data-dir "$PWD" || true
+ip link show raftsman0
+ip link delete to-pod
+"$2" stop-containers --data-dir "$PWD" || true
+if ip link show raftsman0; then exit 1; fi
+"#;
+
+#[test]
+fn the_bridge_is_removed_unless_a_pod_uses_it() -> Result<()> {
+    Programs::new()?.run_isolated(STOP_WITH_BRIDGE)
+}
+
 /// Runs `down` with the program `$2`, first while another node has the lock of the network.
 const DOWN_BESIDE_ANOTHER_NODE: &str = r#"mount -t tmpfs none /run
 mkdir -p /run/raftsman data/store data/node/containerd/config.toml
