@@ -19,16 +19,31 @@ const LOCK_ATTEMPTS_MAX: usize = 50;
 /// Flags of `raftsman stop-containers`.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Data directory of the server or agent, which must not be running [default: that of the systemd service]
+    /// Data directory of the server or agent, which must not be running [default: those of the systemd services]
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let data_dir = data_dir::resolve_or(arguments.data_dir.as_deref(), || {
-        let of_agent = data_dir::of_agent_service();
-        if of_agent.join("node").is_dir() { of_agent } else { data_dir::of_service() }
-    })?;
+    logs::init_blocking(logs::Format::Text, DEFAULT_LOG_FILTER);
+    let directories = match &arguments.data_dir {
+        Some(given) => vec![given.clone()],
+        None => with_nodes(data_dir::of_agent_service(), data_dir::of_service()),
+    };
+    // A failure in one directory does not skip the other.
+    let stopped: Vec<_> = directories.iter().map(|directory| stop(directory)).collect();
+    stopped.into_iter().collect()
+}
+
+/// The directories in which a node has run, or else that of the server. A machine that has changed its role has both.
+fn with_nodes(of_agent: PathBuf, of_server: PathBuf) -> Vec<PathBuf> {
+    let mut found = vec![of_agent, of_server.clone()];
+    found.retain(|directory| directory.join("node").is_dir());
+    if found.is_empty() { vec![of_server] } else { found }
+}
+
+fn stop(data_dir: &Path) -> Result<()> {
+    files::check_data_dir(data_dir)?;
     let directory = data_dir.join("node/containerd");
     let has_own_containerd = directory.is_dir();
     if !has_own_containerd {
@@ -38,10 +53,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     // containerd runs as root, with the configuration in this folder.
     files::check_owner(&directory)?;
-    let _lock = wait_for_lock(&data_dir, || std::thread::sleep(LOCK_PERIOD))?;
+    let _lock = wait_for_lock(data_dir, || std::thread::sleep(LOCK_PERIOD))?;
     let last_settings = Settings::read(&data_dir.join(backup::SETTINGS_FILE)).unwrap_or_default();
     let has_installed_cni = last_settings.pod_network == Some(PodNetwork::Cni);
-    logs::init_blocking(logs::Format::Text, DEFAULT_LOG_FILTER);
     let runtime = runtimes::one()?;
     let stopped = Tools::find().context("containers cannot be stopped").and_then(|tools| {
         let stopped = runtime.block_on(node::stop_containers(&directory, tools, has_installed_cni));
@@ -109,6 +123,18 @@ mod tests {
         mounts::unmount_all(node.path()).unwrap();
         unmounted.unwrap();
         assert_eq!(left, [true, true, false, false]);
+    }
+
+    #[test]
+    fn the_directory_of_a_former_agent_does_not_hide_that_of_the_server() {
+        let folder = tempfile::tempdir().unwrap();
+        let [agent, server] = ["agent", "server"].map(|name| folder.path().join(name));
+        let found = || with_nodes(agent.clone(), server.clone());
+        assert_eq!(found(), [server.as_path()]);
+        fs::create_dir_all(agent.join("node")).unwrap();
+        assert_eq!(found(), [agent.as_path()]);
+        fs::create_dir_all(server.join("node")).unwrap();
+        assert_eq!(found(), [agent.as_path(), server.as_path()]);
     }
 
     #[test]
