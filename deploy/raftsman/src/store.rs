@@ -203,7 +203,7 @@ fn check_discovery(ignored: &[String], config: &store::Config) -> Result<()> {
 async fn reset(config: &store::Config) -> Result<()> {
     // A start with invalid flags must not change the data.
     config.validate().map_err(store::StartError::Config)?;
-    if let Some(survivor) = store::backup::force_new_cluster(&config.data_dir).await.context("--force-new-cluster")? {
+    if let Some(survivor) = store::backup::force_new_cluster(config).await.context("--force-new-cluster")? {
         tracing::info!(old_data = %survivor.old_data.display(), "this member is the only one of a new cluster");
     }
     tracing::warn!("remove --force-new-cluster before adding members: each start with it drops all others");

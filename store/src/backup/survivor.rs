@@ -31,6 +31,11 @@ pub struct Survivor {
 /// # Errors
 /// The directory is in use or damaged, or there is no space for a copy.
 pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
+    reset(data_dir, Vec::new()).await
+}
+
+/// `configured_urls` become the peer URLs of a member whose log has its own removal.
+async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor, StartError> {
     let data_dir = std::path::absolute(data_dir).map_err(failed)?;
     let (_lock, identity) = data_dir::claim_stopped(&data_dir)?;
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
@@ -59,7 +64,7 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
             fs::remove_file(&backup)?;
             let config = Config {
                 name: name.clone(),
-                initial_advertise_peer_urls: node.map(|node| node.peer_urls).unwrap_or_default(),
+                initial_advertise_peer_urls: node.map_or(configured_urls, |node| node.peer_urls),
                 ..Config::single(new)
             };
             let origin = Origin::new(&archive, None).map_err(io::Error::other)?;
@@ -74,11 +79,12 @@ pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
 }
 
 /// Calls [`keep_one_member`], unless the directory is new or its member is alone. So `--force-new-cluster` does not copy the data
-/// at each start if it stays set.
+/// at each start if it stays set. A member that was removed from its cluster gets the peer URLs of `config`.
 ///
 /// # Errors
 /// As for [`keep_one_member`].
-pub async fn force_new_cluster(data_dir: &Path) -> Result<Option<Survivor>, StartError> {
+pub async fn force_new_cluster(config: &Config) -> Result<Option<Survivor>, StartError> {
+    let data_dir = config.data_dir.as_path();
     if !data_dir::is_in_use(data_dir).map_err(failed)? {
         return Ok(None);
     }
@@ -87,7 +93,9 @@ pub async fn force_new_cluster(data_dir: &Path) -> Result<Option<Survivor>, Star
     let is_alone = recovered.is_complete && recovered.state.position().membership.nodes().count() == 1;
     tokio::task::spawn_blocking(move || recovered.close()).await.map_err(|error| failed(io::Error::other(error)))?;
     drop(lock);
-    if is_alone { Ok(None) } else { keep_one_member(data_dir).await.map(Some) }
+    let own = config.members().into_iter().find(|(name, _)| *name == config.name);
+    let urls = own.map(|(_, urls)| urls).unwrap_or_default();
+    if is_alone { Ok(None) } else { reset(data_dir, urls).await.map(Some) }
 }
 
 fn failed(error: io::Error) -> StartError {

@@ -296,13 +296,13 @@ async fn a_reset_applies_no_uncommitted_write_to_the_old_data() {
 async fn a_new_cluster_is_forced_only_if_there_are_other_members() {
     use store::backup::force_new_cluster;
     let empty = tempfile::tempdir().unwrap();
-    assert_eq!(force_new_cluster(empty.path()).await.unwrap(), None);
+    assert_eq!(force_new_cluster(&Config::single(empty.path())).await.unwrap(), None);
     let (mut cluster, stopped, _) = stop_leader_with_an_uncommitted_write().await;
-    assert!(force_new_cluster(cluster.directory(stopped)).await.unwrap().is_some());
+    assert!(force_new_cluster(&cluster.config(stopped)).await.unwrap().is_some());
     cluster.start_member(stopped).await;
     put_at(&cluster.client(stopped), "key", "alone").await;
     cluster.stop_member(stopped).await;
-    assert_eq!(force_new_cluster(cluster.directory(stopped)).await.unwrap(), None);
+    assert_eq!(force_new_cluster(&cluster.config(stopped)).await.unwrap(), None);
 }
 
 #[test]

@@ -293,7 +293,7 @@ async fn a_member_is_not_reset_while_its_log_is_missing() {
     let (wal, away) = (directory.path().join("wal"), directory.path().join("away"));
     fs::rename(&wal, &away).unwrap();
     fs::create_dir(&wal).unwrap();
-    let rejected = store::backup::force_new_cluster(directory.path()).await;
+    let rejected = store::backup::force_new_cluster(&single(directory.path())).await;
     assert!(matches!(rejected, Err(StartError::LogLost(_))), "{rejected:?}");
 
     fs::remove_dir_all(&wal).unwrap();
@@ -317,7 +317,7 @@ async fn the_log_of_another_store_is_not_applied_to_a_stopped_member() {
     fs::rename(other.path().join("wal"), &wal).unwrap();
     let backup = store::backup::save_stopped(own.path(), Vec::new(), |_| Ok(Vec::new())).await;
     assert!(matches!(backup, Err(StartError::LogLost(_))));
-    let reset = store::backup::force_new_cluster(own.path()).await;
+    let reset = store::backup::force_new_cluster(&single(own.path())).await;
     assert!(matches!(reset, Err(StartError::LogLost(_))), "{reset:?}");
 
     fs::remove_dir_all(&wal).unwrap();

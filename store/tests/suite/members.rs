@@ -293,10 +293,9 @@ async fn one_member_goes_on_alone_when_the_quorum_is_lost() {
     assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
 }
 
-#[tokio::test]
-async fn a_removed_member_keeps_its_name_in_a_reset() {
+/// Returns a stopped cluster, and its former leader, which has its own removal in its log.
+async fn stop_after_the_removal_of_the_leader() -> (Cluster, usize) {
     let mut cluster = Cluster::start(|_| {}).await;
-    // The leader has its own removal in its log.
     let leader = cluster.leader().await;
     let members = cluster.member(leader).members();
     let removal = || async { Some(members.remove(cluster.id(leader)).await).filter(|it| *it != Err(Error::UNHEALTHY)) };
@@ -306,8 +305,25 @@ async fn a_removed_member_keeps_its_name_in_a_reset() {
     for index in 0..3 {
         cluster.stop_member(index).await;
     }
-    let survivor = store::backup::keep_one_member(cluster.directory(leader)).await.unwrap();
-    assert_eq!(survivor.name, format!("m{leader}"));
+    (cluster, leader)
+}
+
+#[tokio::test]
+async fn a_removed_member_keeps_its_name_in_a_reset() {
+    let (cluster, removed) = stop_after_the_removal_of_the_leader().await;
+    let survivor = store::backup::keep_one_member(cluster.directory(removed)).await.unwrap();
+    assert_eq!(survivor.name, format!("m{removed}"));
+}
+
+#[tokio::test]
+async fn a_removed_member_forces_a_new_cluster_with_its_configured_peer_url() {
+    let (mut cluster, removed) = stop_after_the_removal_of_the_leader().await;
+    let config = cluster.config(removed);
+    assert!(store::backup::force_new_cluster(&config).await.unwrap().is_some());
+    cluster.start_member(removed).await;
+    put_at(&cluster.client(removed), "key", "alone").await;
+    let (name, url) = config.initial_cluster[removed].clone();
+    assert_eq!(cluster.member(removed).members().peer_urls(), [(name, vec![url])]);
 }
 
 /// The caller runs in another thread than consensus, as in a server.
