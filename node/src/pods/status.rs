@@ -263,7 +263,9 @@ impl StatusBuilder<'_> {
                 {
                     (waiting(self.default_waiting_reason(), None), ended(Some(current)))
                 }
-                ContainerState::Exited | ContainerState::Unknown => (self.terminated(current), ended(last)),
+                ContainerState::Exited => (self.terminated(current), ended(last)),
+                // It may still be running, and has no exit code yet.
+                ContainerState::Unknown => (waiting("ContainerStatusUnknown", None), ended(last)),
             },
         }
     }

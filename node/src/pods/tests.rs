@@ -521,3 +521,13 @@ fn an_init_container_that_runs_again_stays_terminated_unless_the_spec_allows_a_r
         assert!(status["initContainerStatuses"][0]["state"][expected].is_object(), "{policy}, {init}: {status}");
     }
 }
+
+/// The API server would reject the status of its next run.
+#[test]
+fn a_container_in_an_unknown_state_is_not_reported_as_completed() {
+    let (pod, health) = (pod(json!({"restartPolicy": "OnFailure"})), Health::default());
+    let observed = observed(false, "c:0:unknown");
+    let plan = plan::plan(&pod, &observed, &Backoff::default(), &health, now());
+    let status = status::status(&pod, &observed, &plan, &health, &status::Context::default(), now());
+    assert_eq!(status["containerStatuses"][0]["state"], json!({"waiting": {"reason": "ContainerStatusUnknown"}}));
+}
