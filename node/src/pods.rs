@@ -11,6 +11,7 @@ pub(crate) mod resize;
 pub(crate) mod resources;
 pub(crate) mod roster;
 pub mod status;
+mod stored;
 mod termination_order;
 pub mod unsupported;
 pub mod worker;

@@ -1,5 +1,6 @@
 //! The state of one pod's sandboxes and containers in the runtime.
 
+use super::stored;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self, Container, Pod, PodSpec};
 use node_cri::{ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
@@ -126,10 +127,7 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 
 /// The containers in the status of a pod that exist in the runtime, each with its ID there.
 pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)> {
-    let lists = pod.status.iter().flat_map(|status| {
-        [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses]
-    });
-    lists.flatten().flatten().filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
+    stored::statuses(pod).filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
 }
 
 pub fn has_host_network(pod: &Pod) -> bool {

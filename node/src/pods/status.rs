@@ -11,8 +11,11 @@ use super::observed::{Observed, is_init_complete, is_sidecar};
 use super::plan::{self, Health, Plan, is_done};
 use super::resize::Obstacle;
 use super::resources::Size;
+use super::stored;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, ResourceRequirements, VolumeMount};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerStateTerminated, Pod, PodSpec, PodStatus, ResourceRequirements, VolumeMount,
+};
 use node_cri::{ContainerState, ContainerStatus};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +97,8 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
     let empty = PodSpec::default();
     let spec = pod.spec.as_ref().unwrap_or(&empty);
     let old = pod.status.clone().unwrap_or_default();
-    let builder = StatusBuilder { pod, spec, observed, plan, to_start: plan.started_names(), health, context };
+    let (to_start, final_ends) = (plan.started_names(), stored::final_ends(pod));
+    let builder = StatusBuilder { pod, spec, observed, plan, to_start, final_ends, health, context };
     let init: Vec<Value> =
         spec.init_containers.iter().flatten().map(|container| builder.container(container, true)).collect();
     let main: Vec<Value> = spec.containers.iter().map(|container| builder.container(container, false)).collect();
@@ -168,6 +172,7 @@ struct StatusBuilder<'a> {
     plan: &'a Plan,
     /// The names of the containers that the plan starts.
     to_start: BTreeSet<&'a str>,
+    final_ends: BTreeMap<&'a str, &'a ContainerStateTerminated>,
     health: &'a Health,
     context: &'a Context,
 }
@@ -190,8 +195,9 @@ impl StatusBuilder<'_> {
             "started": is_started,
         });
         let (state, last_state) = self.states(container, current, last);
-        let kept = if init && state["terminated"].is_null() { self.final_init_state(container) } else { None };
-        status["state"] = kept.unwrap_or(state);
+        // A final end stays even if the container was removed or runs again, as init containers do in a new sandbox.
+        let kept = self.final_ends.get(name).filter(|_| state["terminated"].is_null());
+        status["state"] = kept.map_or(state, |end| json!({ "terminated": end }));
         status["lastState"] = last_state;
         if let Some(current) = current {
             status["containerID"] = json!(format!("{}://{}", self.context.runtime, current.id));
@@ -268,17 +274,6 @@ impl StatusBuilder<'_> {
                 ContainerState::Unknown => (waiting("ContainerStatusUnknown", None), ended(last)),
             },
         }
-    }
-
-    /// The stored state of an init container, if the API server does not let it leave `terminated`. The container still runs again
-    /// in a new sandbox. Reporting that would make the API server reject the whole status, including the new addresses.
-    fn final_init_state(&self, container: &Container) -> Option<Value> {
-        let statuses = self.pod.status.as_ref()?.init_container_statuses.as_ref()?;
-        let stored = statuses.iter().find(|one| one.name == container.name)?;
-        let terminated = stored.state.as_ref()?.terminated.as_ref()?;
-        let may_restart = plan::is_restarted_by_spec(self.spec, container, terminated.exit_code)
-            || plan::restart_rules::can_restart_all(self.pod);
-        (!may_restart).then(|| json!({ "terminated": terminated }))
     }
 
     fn terminated(&self, one: &ContainerStatus) -> Value {

@@ -531,3 +531,18 @@ fn a_container_in_an_unknown_state_is_not_reported_as_completed() {
     let status = status::status(&pod, &observed, &plan, &health, &status::Context::default(), now());
     assert_eq!(status["containerStatuses"][0]["state"], json!({"waiting": {"reason": "ContainerStatusUnknown"}}));
 }
+
+#[test]
+fn a_container_that_has_ended_for_good_stays_terminated_when_the_runtime_loses_it() {
+    let containers = json!([{"name": "a"}, {"name": "b"}]);
+    let mut pod =
+        pod(json!({"restartPolicy": "Never", "containers": containers, "ephemeralContainers": [{"name": "e"}]}));
+    let state = json!({"terminated": {"exitCode": 0}});
+    let stored = json!({"phase": "Succeeded", "containerStatuses": [{"name": "a", "state": state}],
+        "ephemeralContainerStatuses": [{"name": "e", "state": state}]});
+    pod.status = serde_json::from_value(stored).unwrap();
+    let (observed, context) = (observed(false, "b:0:exited=0"), status::Context::default());
+    let status = status::status(&pod, &observed, &plan::Plan::default(), &Health::default(), &context, now());
+    assert_eq!(status["containerStatuses"][0]["state"], state);
+    assert_eq!(status["ephemeralContainerStatuses"][0]["state"], state);
+}

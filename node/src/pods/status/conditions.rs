@@ -152,6 +152,7 @@ mod tests {
             observed: &Default::default(),
             plan: &Default::default(),
             to_start: Default::default(),
+            final_ends: Default::default(),
             health: &Default::default(),
             context: &Default::default(),
         };
