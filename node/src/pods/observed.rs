@@ -7,7 +7,7 @@ use node_cri::{ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
 use std::collections::BTreeSet;
 
 /// 128 and the number of SIGKILL.
-const KILLED_EXIT_CODE: i32 = 137;
+pub(super) const KILLED_EXIT_CODE: i32 = 137;
 /// Annotation with the [`Observed::round`] in which a container was created. Ephemeral containers belong to no round.
 pub(super) const ROUND_ANNOTATION: &str = "raftsman.io/round";
 

@@ -3,10 +3,12 @@
 //! The end of a container is *final* if the spec allows no restart after it. The API server then rejects each status in which the
 //! container is not `terminated`, and with it the pod's addresses, its readiness and its last status before a deletion.
 
-use super::observed::containers;
+use super::observed::{KILLED_EXIT_CODE, Observed, containers, reported};
 use super::plan::is_restarted_by_spec;
 use super::plan::restart_rules::can_restart_all;
 use k8s_openapi::api::core::v1::{self, Container, ContainerStateTerminated, Pod};
+use node_cri::{ContainerState, ContainerStatus};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// The final ends in the status, by container name.
@@ -14,6 +16,54 @@ pub(super) fn final_ends(pod: &Pod) -> BTreeMap<&str, &ContainerStateTerminated>
     let is_final = finality(pod);
     let ends = statuses(pod).filter_map(|one| Some((one.name.as_str(), one.state.as_ref()?.terminated.as_ref()?)));
     ends.filter(|(name, end)| is_final(name, end.exit_code)).collect()
+}
+
+/// Adds the containers that the runtime has lost, for example to `crictl rm`, if they must not run again. They belong to no sandbox.
+/// One that was running counts as killed, as in the kubelet.
+pub(super) fn add_lost(pod: &Pod, observed: &mut Observed) {
+    let is_final = finality(pod);
+    let ended = reported(pod).filter_map(|(id, status)| as_ended(id, status));
+    let lost: Vec<ContainerStatus> = ended
+        .filter(|one| is_final(&one.name, one.exit_code))
+        .filter(|one| observed.newest(&one.name).is_none_or(|newest| newest.attempt < one.attempt))
+        .collect();
+    observed.containers.extend(lost);
+    observed.containers.sort_by_key(|one| Reverse(one.attempt));
+}
+
+/// Converts the status of a container that has been started.
+fn as_ended(id: &str, status: &v1::ContainerStatus) -> Option<ContainerStatus> {
+    let state = status.state.as_ref()?;
+    let end = match &state.running {
+        None => state.terminated.clone()?,
+        Some(running) => ContainerStateTerminated {
+            exit_code: KILLED_EXIT_CODE,
+            reason: Some("ContainerStatusUnknown".to_owned()),
+            message: Some("The container runtime no longer has the container".to_owned()),
+            started_at: running.started_at.clone(),
+            ..ContainerStateTerminated::default()
+        },
+    };
+    let started_at = end.started_at.map(|time| time.0);
+    Some(ContainerStatus {
+        id: id.to_owned(),
+        sandbox_id: String::new(),
+        name: status.name.clone(),
+        attempt: u32::try_from(status.restart_count).ok()?,
+        state: ContainerState::Exited,
+        created_at: started_at.unwrap_or_default(),
+        started_at,
+        finished_at: end.finished_at.map(|time| time.0),
+        exit_code: end.exit_code,
+        reason: end.reason.unwrap_or_default(),
+        message: end.message.unwrap_or_default(),
+        image: status.image.clone(),
+        image_ref: status.image_id.clone(),
+        log_path: String::new(),
+        user: None,
+        labels: Default::default(),
+        annotations: Default::default(),
+    })
 }
 
 /// Returns a function that is true if the end of the container with this name and exit code is final.

@@ -26,6 +26,7 @@ use super::observed::{Observed, uid};
 use super::plan::{self, Action, Health, Plan};
 use super::resources::Size;
 use super::status;
+use super::stored;
 use super::unsupported::Rejection;
 use crate::container_setup::storage;
 use crate::probes::Probes;
@@ -197,6 +198,10 @@ impl Worker {
             observed.reset_interrupted_starts(self.began_at);
         }
         self.read_termination_messages(pod, &mut observed).await;
+        // The agent itself removes containers of pods that have ended, and simulated ones are lost at each of its restarts.
+        if self.shared.setup.is_some() && !plan::is_terminal(pod) && self.health.termination.is_none() {
+            stored::add_lost(pod, &mut observed);
+        }
         if self.shared.setup.is_some() {
             let (health, unready) = (&mut self.health, &mut self.context.unready);
             let (runtime, recorder) = (&self.shared.runtime, &self.shared.recorder);

@@ -1,4 +1,4 @@
-//! Restarts of all containers of a pod.
+//! Restarts of all containers of a pod, by a rule or after the loss of its sandbox.
 
 use super::*;
 
@@ -20,4 +20,24 @@ async fn the_exit_of_one_container_restarts_all_containers_in_the_same_sandbox()
     let created = Vec::from_iter(runtime.created().iter().map(|one| format!("{}#{}", one.name, one.attempt)));
     assert_eq!(created, ["s#0", "c#0", "s#1", "c#1"]);
     assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_does_not_run_again_if_the_runtime_has_lost_its_container() {
+    for (policy, state, phase) in [
+        ("Never", json!({"running": {}}), "Failed"),
+        ("OnFailure", json!({"terminated": {"exitCode": 0}}), "Succeeded"),
+        ("OnFailure", json!({"running": {}}), "Running"),
+    ] {
+        let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+        pod["spec"]["restartPolicy"] = json!(policy);
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        pod["status"]["containerStatuses"] = json!([{"name": "c", "containerID": "fake://lost", "state": state}]);
+        let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+        let _node = start_real_node(&api, &runtime).await;
+        let decided = |found: &Value| found.is_string() && *found != "Pending";
+        let found = api.until(|write| Some(&write.body["status"]["phase"]).filter(|it| decided(it)).cloned()).await;
+        assert_eq!(found, phase, "{policy}, {state}");
+        assert_eq!(runtime.created().len(), usize::from(phase == "Running"), "{policy}, {state}");
+    }
 }
