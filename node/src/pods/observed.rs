@@ -38,11 +38,15 @@ impl Observed {
 
     /// Treats the containers whose start was interrupted by the end of an earlier agent as only created. They ran at most for a
     /// moment, so they neither count as a restart nor end their pod. `began_at` is the start of this pod's worker.
-    pub(super) fn reset_interrupted_starts(&mut self, began_at: Timestamp) {
-        let mut names = BTreeSet::new();
+    /// An end that the status already shows as final stays.
+    pub(super) fn reset_interrupted_starts(&mut self, pod: &Pod, began_at: Timestamp) {
+        let (mut names, final_ends) = (BTreeSet::new(), stored::final_ends(pod));
         let newest = self.containers.iter_mut().filter(|one| names.insert(one.name.clone()));
         for one in newest.filter(|one| one.created_at < began_at && is_interrupted(one)) {
-            one.state = ContainerState::Created;
+            let stored_id = final_ends.get(one.name.as_str()).and_then(|end| end.container_id.as_deref());
+            if stored_id.is_none_or(|id| !id.ends_with(one.id.as_str())) {
+                one.state = ContainerState::Created;
+            }
         }
     }
 

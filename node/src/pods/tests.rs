@@ -546,3 +546,17 @@ fn a_container_that_has_ended_for_good_stays_terminated_when_the_runtime_loses_i
     assert_eq!(status["containerStatuses"][0]["state"], state);
     assert_eq!(status["ephemeralContainerStatuses"][0]["state"], state);
 }
+
+#[test]
+fn an_interrupted_start_is_not_repeated_after_it_was_reported_as_final() {
+    for (id, expected) in [("fake://c:0:exited=137", ContainerState::Exited), ("fake://old", ContainerState::Created)] {
+        let mut pod = pod(json!({"restartPolicy": "Never"}));
+        let stored = json!({"name": "c", "state": {"terminated": {"exitCode": 137, "containerID": id}}});
+        pod.status = serde_json::from_value(json!({"containerStatuses": [stored]})).unwrap();
+        let mut observed = observed(true, "c:0:exited=137");
+        observed.containers[0].started_at = None;
+        observed.containers[0].reason = "Error".to_owned();
+        observed.reset_interrupted_starts(&pod, Timestamp::MAX);
+        assert_eq!(observed.containers[0].state, expected, "{id}");
+    }
+}

@@ -195,7 +195,7 @@ impl Worker {
         let mut observed = Observed::read(self.shared.runtime.as_ref(), uid(pod)).await?;
         self.record_addresses(pod, &observed);
         if !plan::is_terminal(pod) {
-            observed.reset_interrupted_starts(self.began_at);
+            observed.reset_interrupted_starts(pod, self.began_at);
         }
         self.read_termination_messages(pod, &mut observed).await;
         // The agent itself removes containers of pods that have ended, and simulated ones are lost at each of its restarts.
