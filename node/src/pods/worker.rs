@@ -66,6 +66,8 @@ pub struct Worker {
     volumes: storage::State,
     /// True if the pod has ended and its volumes are removed.
     has_removed_volumes: bool,
+    /// True if this worker has stopped the pod's last sandbox, or the pod had ended before the worker began.
+    has_stopped_sandbox: bool,
     /// Last error of the volumes, so that it is not reported again at every sync.
     volume_error: Option<String>,
     pulls: images::Pulls,
@@ -97,6 +99,7 @@ impl Worker {
             ..status::Context::default()
         };
         let probes = Probes::new(shared.options.node_ip.to_string());
+        let has_stopped_sandbox = plan::is_terminal(&pod.borrow());
         Self {
             shared,
             pod,
@@ -110,6 +113,7 @@ impl Worker {
             written: written::Written::default(),
             volumes: storage::State::default(),
             has_removed_volumes: false,
+            has_stopped_sandbox,
             volume_error: None,
             pulls: images::Pulls::default(),
             failed_creations: HashMap::new(),
@@ -305,6 +309,10 @@ impl Worker {
         if (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped() {
             self.remove_volumes(pod, observed).await?;
             self.shared.roster.set_ended(uid(pod));
+            // A sandbox that ended by itself, as in a reboot, keeps its address and its host ports until it is stopped.
+            if !self.has_stopped_sandbox {
+                self.stop_pod(pod, observed, None).await?;
+            }
         }
         Ok(())
     }

@@ -41,3 +41,19 @@ async fn a_job_does_not_run_again_if_the_runtime_has_lost_its_container() {
         assert_eq!(runtime.created().len(), usize::from(phase == "Running"), "{policy}, {state}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_sandbox_of_a_pod_that_fails_in_a_reboot_is_stopped() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let sandboxes = runtime.inner.list_pod_sandboxes(None).await.unwrap();
+    runtime.inner.stop_pod_sandbox(&sandboxes[0].id).await.unwrap();
+    let (api, supervisor) = (FakeApi::new([("pods", pod.clone())]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Failed")).await;
+    pod["status"]["phase"] = json!("Failed");
+    api.change("pods", pod);
+    until(|| runtime.was_called("stop_pod_sandbox")).await;
+}

@@ -86,9 +86,13 @@ impl Worker {
             }
             return self.stop(pod, observed, &running).await;
         }
-        for sandbox in observed.sandboxes.iter().filter(|sandbox| sandbox.ready) {
-            self.shared.runtime.stop_pod_sandbox(&sandbox.id).await?;
+        // Earlier sandboxes were stopped when they were replaced.
+        for (index, sandbox) in observed.sandboxes.iter().enumerate() {
+            if index == 0 || sandbox.ready {
+                self.shared.runtime.stop_pod_sandbox(&sandbox.id).await?;
+            }
         }
+        self.has_stopped_sandbox = true;
         Ok(true)
     }
 
