@@ -23,15 +23,19 @@ pub(super) fn final_ends(pod: &Pod) -> BTreeMap<&str, &ContainerStateTerminated>
 pub(super) fn add_lost(pod: &Pod, observed: &mut Observed) {
     let is_final = finality(pod);
     let ended = reported(pod).filter_map(|(id, status)| as_ended(id, status));
-    let lost: Vec<ContainerStatus> = ended
-        .filter(|one| is_final(&one.name, one.exit_code))
-        .filter(|one| observed.newest(&one.name).is_none_or(|newest| newest.attempt < one.attempt))
-        .collect();
+    let lost: Vec<_> = ended.filter(|one| is_final(&one.name, one.exit_code) && is_lost(one, observed)).collect();
     observed.containers.extend(lost);
     observed.containers.sort_by_key(|one| Reverse(one.attempt));
 }
 
-/// Converts the status of a container that has been started.
+/// True if the runtime has at most earlier runs of this container, which have ended. The attempts alone do not show that: a status
+/// from a backup or from a kubelet can count more restarts than the runtime.
+fn is_lost(stored: &ContainerStatus, observed: &Observed) -> bool {
+    let mut runs = observed.all(&stored.name);
+    runs.all(|run| run.id != stored.id && run.state == ContainerState::Exited && run.attempt < stored.attempt)
+}
+
+/// Converts a stored status to that of an exited container. `None` if the container is waiting.
 fn as_ended(id: &str, status: &v1::ContainerStatus) -> Option<ContainerStatus> {
     let state = status.state.as_ref()?;
     let end = match &state.running {

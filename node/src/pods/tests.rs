@@ -560,3 +560,26 @@ fn an_interrupted_start_is_not_repeated_after_it_was_reported_as_final() {
         assert_eq!(observed.containers[0].state, expected, "{id}");
     }
 }
+
+#[test]
+fn a_higher_restart_count_in_the_status_does_not_hide_the_container_of_the_runtime() {
+    for (id, in_runtime, expected) in [
+        ("c:0:running", "c:0:running", "c:0:running"),
+        ("c:0:exited=0", "c:0:exited=0", "c:0:exited=0"),
+        ("lost", "c:0:running", "c:0:running"),
+        ("lost", "c:0:exited=0", "lost"),
+    ] {
+        let mut pod = pod(json!({"restartPolicy": "Never"}));
+        let stored =
+            json!({"name": "c", "containerID": format!("fake://{id}"), "restartCount": 1, "state": {"running": {}}});
+        pod.status = serde_json::from_value(json!({"containerStatuses": [stored]})).unwrap();
+        let mut observed = observed(true, in_runtime);
+        super::stored::add_lost(&pod, &mut observed);
+        let newest = observed.newest("c").unwrap();
+        assert_eq!(
+            (newest.id.as_str(), newest.attempt),
+            (expected, u32::from(expected == "lost")),
+            "{id}, {in_runtime}"
+        );
+    }
+}
