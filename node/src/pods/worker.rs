@@ -202,8 +202,11 @@ impl Worker {
             observed.reset_interrupted_starts(pod, self.began_at);
         }
         self.read_termination_messages(pod, &mut observed).await;
-        // The agent itself removes containers of pods that have ended, and simulated ones are lost at each of its restarts.
-        if self.shared.setup.is_some() && !plan::is_terminal(pod) && self.health.termination.is_none() {
+        // Under disk pressure, the agent itself removes all containers of a pod that has ended.
+        let has_ended = plan::is_terminal(pod) || self.health.termination.is_some();
+        let is_cleared = has_ended && observed.containers.is_empty();
+        // Simulated containers are lost at each restart of the agent.
+        if self.shared.setup.is_some() && !is_cleared {
             stored::add_lost(pod, &mut observed);
         }
         if self.shared.setup.is_some() {

@@ -43,6 +43,23 @@ async fn a_job_does_not_run_again_if_the_runtime_has_lost_its_container() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_earlier_run_does_not_replace_the_lost_container_of_a_pod_that_has_ended() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["restartPolicy"] = json!("OnFailure");
+    let state = json!({"terminated": {"exitCode": 0}});
+    let stored = json!({"name": "c", "containerID": "fake://lost", "restartCount": 1, "state": state});
+    pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [stored]});
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let sandboxes = runtime.inner.list_pod_sandboxes(None).await.unwrap();
+    runtime.inner.stop_pod_sandbox(&sandboxes[0].id).await.unwrap();
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let found = api.until(|write| write.body["status"]["containerStatuses"].get(0).cloned()).await;
+    assert_eq!(found["state"]["terminated"]["exitCode"], 0);
+    assert_eq!(found["restartCount"], 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_sandbox_of_a_pod_that_fails_in_a_reboot_is_stopped() {
     let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
     pod["spec"]["restartPolicy"] = json!("Never");
