@@ -129,7 +129,7 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
 }
 
-/// The containers in the status of a pod that exist in the runtime, each with its ID there.
+/// The containers in the status of a pod that were created in the runtime, each with its ID there.
 pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)> {
     stored::statuses(pod).filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
 }

@@ -18,8 +18,8 @@ pub(super) fn final_ends(pod: &Pod) -> BTreeMap<&str, &ContainerStateTerminated>
     ends.filter(|(name, end)| is_final(name, end.exit_code)).collect()
 }
 
-/// Adds the containers that the runtime has lost, for example to `crictl rm`, if they must not run again. They belong to no sandbox.
-/// One that was running counts as killed, as in the kubelet.
+/// Adds the containers that the runtime has lost, for example to `crictl rm`, if their end is final. They belong to no sandbox, so a
+/// new sandbox still runs its init containers. One that was running counts as killed, as in the kubelet.
 pub(super) fn add_lost(pod: &Pod, observed: &mut Observed) {
     let is_final = finality(pod);
     let ended = reported(pod).filter_map(|(id, status)| as_ended(id, status));
