@@ -59,10 +59,10 @@ pub(crate) fn a_container_that_cannot_be_created_or_started_has_a_reason(cluster
 }
 
 pub(crate) fn a_container_above_its_memory_limit_is_killed_with_the_reason_oom_killed(cluster: &Cluster) -> Result<()> {
-    let container = "command: [/bin/busybox, dd, if=/dev/zero, of=/dev/null, bs=256M, count=1]\n    \
-        resources: {limits: {memory: 32Mi}}";
-    // On a busy machine containerd sometimes gets the OOM event after the end of the container, and reports another reason.
-    // The container is restarted, so it is enough if one run has the right reason.
+    // On a busy machine containerd can get the OOM event after the end of the container, and then reports another reason. So the
+    // shell waits before it exits. If the kernel kills the shell too, it is enough that one of the restarts has the right reason.
+    let container = "command: [/bin/sh, -c, \"busybox dd if=/dev/zero of=/dev/null bs=256M count=1; code=$?; busybox sleep 3; \
+        exit $code\"]\n    resources: {limits: {memory: 32Mi}}";
     cluster.apply(&pod("hungry", "Always", container))?;
     let last = format!("{STATUS}.lastState.terminated");
     cluster.until(
