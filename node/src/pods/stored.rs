@@ -1,4 +1,4 @@
-//! Reads the stored status of a pod, which can know more than the runtime. Pure.
+//! Reads the stored status of a pod, which can have containers that the runtime has lost. Does no I/O.
 //!
 //! The end of a container is *final* if the spec allows no restart after it. The API server then rejects each status in which the
 //! container is not `terminated`, and with it the pod's addresses, its readiness and its last status before a deletion.

@@ -295,7 +295,8 @@ impl Bootstrap {
             tracing::warn!(
                 ?missing,
                 "waiting for all restored members to start; each needs the same backup, --initial-cluster and --restore-id; \
-                 if one is lost and the cluster has not run since the restore, restore the others again without it"
+                 if a member is lost and the cluster has not run since the restore, restore the others again with an \
+                 --initial-cluster that omits the lost member"
             );
         } else {
             tracing::warn!(?missing, "waiting for all members to bootstrap the cluster");

@@ -11,7 +11,7 @@ const PATTERNS_MAX: usize = 500;
 /// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
 const COST_MAX: usize = 10_000_000;
 /// Limit for the cost of compiling the constant regular expressions in the rules of new schemas. Rules beyond it are invalid.
-/// Each definition of Gateway API, Istio and the Prometheus operator needs less than 500,000.
+/// By an estimate, each definition of Gateway API, Istio and the Prometheus operator needs less than 500,000.
 const RULES_COST_MAX: usize = 10_000_000;
 /// Memory of a compiled pattern.
 const BYTES_MAX: usize = 2 << 20;
