@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use api::registry::alloc::Networks;
 use audit::AuditSettings;
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -95,6 +95,22 @@ pub(crate) struct Config {
     pub(crate) log_format: daemon::logs::Format,
     /// The settings as they were given, as a configuration file.
     pub(crate) settings_toml: String,
+}
+
+impl Config {
+    /// The URLs at which other servers reach this one.
+    pub(crate) fn peer_urls(&self) -> Vec<String> {
+        let own = self.initial_cluster.iter().filter(|(name, _)| *name == self.name);
+        let named: Vec<String> = own.map(|(_, url)| url.clone()).collect();
+        // The operator can name a public address in `--initial-cluster`. After a join, it only has the address of the first start.
+        if !named.is_empty() && !self.has_joined {
+            named
+        } else if !self.listen_peer_urls.is_empty() {
+            self.listen_peer_urls.clone()
+        } else {
+            vec![format!("https://{}", SocketAddr::new(self.advertise_address, self.peer_port))]
+        }
+    }
 }
 
 /// Encryption of objects in the store.

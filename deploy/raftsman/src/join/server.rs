@@ -96,7 +96,7 @@ impl Admission {
             server: config.name.clone(),
             bind_address: config.bind_address,
             join_address: SocketAddr::new(address, config.join_port),
-            peer_urls: peer_urls(config),
+            peer_urls: config.peer_urls(),
             service_cidr: config.service_cidr,
             pod_pools: config.pod_pools.clone(),
             access: config.access.clone(),
@@ -346,20 +346,6 @@ impl Admission {
     }
 }
 
-/// The URLs at which other servers reach this one, according to its settings.
-fn peer_urls(config: &Config) -> Vec<String> {
-    let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
-    let named: Vec<String> = own.map(|(_, url)| url.clone()).collect();
-    // The operator can name a public address in `--initial-cluster`. After a join, it only has the address of the first start.
-    if !named.is_empty() && !config.has_joined {
-        named
-    } else if !config.listen_peer_urls.is_empty() {
-        config.listen_peer_urls.clone()
-    } else {
-        vec![format!("https://{}", SocketAddr::new(config.advertise_address, config.peer_port))]
-    }
-}
-
 impl Invitations {
     fn remove_expired(&mut self) {
         let now = Instant::now();
@@ -390,8 +376,8 @@ mod tests {
     fn a_joined_server_does_not_publish_the_address_of_its_first_start() {
         let text = "initial-cluster = 'default=https://192.0.2.1:1'\nlisten-peer-urls = 'https://192.0.2.2:1'";
         let config = toml::from_str::<crate::config::Settings>(text).unwrap().resolve().unwrap();
-        assert_eq!(peer_urls(&config), ["https://192.0.2.1:1"]);
-        assert_eq!(peer_urls(&Config { has_joined: true, ..config }), ["https://192.0.2.2:1"]);
+        assert_eq!(config.peer_urls(), ["https://192.0.2.1:1"]);
+        assert_eq!(Config { has_joined: true, ..config }.peer_urls(), ["https://192.0.2.2:1"]);
     }
 
     #[tokio::test]

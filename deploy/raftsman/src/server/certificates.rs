@@ -220,10 +220,7 @@ pub(super) async fn renew_during_start(pki: &Pki) -> Infallible {
 /// Signs the certificates that are due, missing, or lack a name of this server.
 fn renew(config: &Config, pki: &Pki, names: &[String]) -> Result<()> {
     pki.renew_due()?;
-    let own = config.initial_cluster.iter().filter(|(name, _)| *name == config.name);
-    let urls: Vec<String> = own.map(|(_, url)| url.clone()).collect();
-    // A server that began alone publishes the URLs on which it listens.
-    pki.ensure_member(&config.name, names, if urls.is_empty() { &config.listen_peer_urls } else { &urls })
+    pki.ensure_member(&config.name, names, &config.peer_urls())
 }
 
 /// Confirms a phase. In the last phase, first removes the old CA from the ConfigMap of extension API servers. The periodic sync is not
@@ -399,6 +396,10 @@ mod tests {
             crate::config::parse_cluster("default=https://a.example:2380,b=https://b.example:2380")?;
         Certificates::open(&config, &pki)?;
         assert!(has("a.example") && !has("b.example"));
+        // After a reset, a joined server publishes the URL on which it now listens.
+        (config.has_joined, config.listen_peer_urls) = (true, vec!["https://192.0.2.9:2380".to_owned()]);
+        Certificates::open(&config, &pki)?;
+        assert!(has("192.0.2.9"));
         Ok(())
     }
 
