@@ -46,7 +46,7 @@ impl Resolver {
         }
         let mut response = Packet::new_reply(header_buffer::id(message).ok()?);
         let mut copy = Vec::new();
-        let Some(query) = parse(message, &mut copy).filter(|query| query.questions.len() == 1) else {
+        let Some(query) = parse_query(message, &mut copy) else {
             *response.rcode_mut() = RCODE::FormatError;
             return response.build_bytes_vec().ok();
         };
@@ -199,6 +199,17 @@ impl Resolver {
             }),
         }
     }
+}
+
+/// Parses a message with one question, and frees its records and EDNS options, because the result is kept while it is forwarded.
+/// Each name in a record can be a pointer of 2 bytes to 127 labels, which take 3 KB.
+pub(crate) fn parse_query<'a>(message: &'a [u8], copy: &'a mut Vec<u8>) -> Option<Packet<'a>> {
+    let mut query = parse(message, copy).filter(|query| query.questions.len() == 1)?;
+    (query.answers, query.name_servers, query.additional_records) = (Vec::new(), Vec::new(), Vec::new());
+    if let Some(edns) = query.opt_mut() {
+        edns.opt_codes = Vec::new();
+    }
+    Some(query)
 }
 
 /// Parses a message. simple-dns rejects questions of types that it does not know, such as TLSA, so it gets a copy with the type A.

@@ -333,6 +333,23 @@ async fn other_tasks_run_between_long_responses_for_an_external_name() {
 }
 
 #[test]
+fn a_query_does_not_keep_its_decoded_records() {
+    use simple_dns::rdata::{OPT, OPTCode};
+    let (long, plain) = (["a"; 127].join("."), query("example.org", TYPE::A));
+    let record = ResourceRecord::new(Name::new_unchecked(&long), CLASS::IN, 5, RData::A(Ipv4Addr::LOCALHOST.into()));
+    let mut sent = Packet::parse(&plain).unwrap();
+    for section in [&mut sent.answers, &mut sent.name_servers, &mut sent.additional_records] {
+        section.resize(15, record.clone());
+    }
+    let opt_codes = vec![OPTCode { code: 10, data: vec![0_u8; 8].into() }];
+    *sent.opt_mut() = Some(OPT { opt_codes, udp_packet_size: 1400, version: 0 });
+    let (message, mut copy) = (sent.build_bytes_vec_compressed().unwrap(), Vec::new());
+    let kept = crate::resolver::parse_query(&message, &mut copy).unwrap();
+    assert_eq!([&kept.answers, &kept.name_servers, &kept.additional_records].map(Vec::capacity), [0; 3]);
+    assert_eq!(kept.opt().map(|edns| (edns.udp_packet_size, edns.opt_codes.capacity())), Some((1400, 0)));
+}
+
+#[test]
 fn a_response_for_an_external_name_is_limited_in_records_and_labels() {
     let long = ["a"; 127].join(".");
     for (owner, records, is_accepted) in
