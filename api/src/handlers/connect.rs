@@ -19,6 +19,8 @@ use serde_json::{Value, json};
 const PORT_FORWARD: &str = "portforward.k8s.io";
 /// The WebSocket subprotocol that carries SPDY with [`PORT_FORWARD`].
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
+/// Maximum number of ports in the query of a port-forward. Each needs two WebSocket channels, and a channel number is one byte.
+const PORTS_MAX: usize = 128;
 
 impl Call<'_> {
     /// Handles all subresources that lead to another machine, except the log.
@@ -164,5 +166,10 @@ fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     let parse = |port: &str| {
         port.parse().map_err(|_| Status::bad_request(format!("cannot convert to []int32: {port:?} is not a port")))
     };
-    query.all("ports").flat_map(|ports| ports.split(',')).map(parse).collect()
+    let ports: Vec<u16> =
+        query.all("ports").flat_map(|ports| ports.split(',')).map(parse).collect::<Result<_, Status>>()?;
+    if ports.len() > PORTS_MAX {
+        return Err(Status::bad_request(format!("at most {PORTS_MAX} ports can be forwarded")));
+    }
+    Ok(ports)
 }

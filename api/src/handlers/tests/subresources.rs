@@ -282,3 +282,13 @@ async fn connections_reject_a_dry_run() {
         assert_eq!((code, message.as_str()), (400, "dryRun is not supported"), "{subresource}");
     }
 }
+
+#[tokio::test]
+async fn the_ports_of_a_port_forward_are_limited() {
+    let server = Server::start().await;
+    let path = format!("{PODS}/p/portforward?ports={}", ["80"; 128].join(","));
+    // The pod does not exist.
+    assert_eq!(server.get(&path).await.rejection().0, 404);
+    let (code, _, message) = server.get(&format!("{path}&ports=80")).await.rejection();
+    assert_eq!((code, message.as_str()), (400, "at most 128 ports can be forwarded"));
+}
