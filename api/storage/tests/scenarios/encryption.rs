@@ -165,8 +165,10 @@ async fn a_wrong_key_of_aes_cbc_does_not_destroy_objects() {
     encryption.replace(with_old_key(true, "dGhpcyBpcyBwYXNzd29yZA=="));
     let wrong = with_old_key(false, "MDEyMzQ1Njc4OWFiY2RlZg==");
     // About 256 objects, until the wrong key gives one of them a valid padding.
+    // The chance that none of 10,000 has one is below 1e-16.
     let mut created: usize = 0;
     loop {
+        assert!(created < 10_000, "the wrong key never gave a valid padding");
         let name = format!("p{created}");
         server.create(&name).await;
         created += 1;
