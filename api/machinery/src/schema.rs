@@ -12,12 +12,13 @@ mod conform;
 mod decode;
 mod facts;
 mod internal;
+mod notation;
 pub mod openapi;
 pub mod openapi_v2;
 pub mod protobuf;
 mod table;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 pub use conform::Reader;
 pub use decode::{
@@ -40,6 +41,8 @@ pub struct Schema {
     /// Sorted by [`kind_key`]. A map would need an allocated key for each lookup.
     by_kind: Vec<(GroupVersionKind, u16)>,
     structure: Option<Node>,
+    /// For each definition, true if it can contain a quantity. Computed at the first use.
+    has_quantities: OnceLock<Vec<bool>>,
 }
 
 fn kind_key(kind: &GroupVersionKind) -> (&str, &str, &str) {
@@ -66,7 +69,7 @@ impl Schema {
             by_kind.extend(definition.kinds.iter().map(|kind| (kind.clone(), index as u16)));
         }
         by_kind.sort_by(|(a, _), (b, _)| kind_key(a).cmp(&kind_key(b)));
-        Schema { definitions, by_kind, structure: None }
+        Schema { definitions, by_kind, structure: None, has_quantities: OnceLock::new() }
     }
 
     pub(crate) fn with_structure(self, structure: Node) -> Schema {

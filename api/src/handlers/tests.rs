@@ -16,6 +16,7 @@ mod large_roles;
 mod limits;
 mod logs;
 mod many_items;
+mod notations;
 mod parity;
 mod patches;
 mod permissions;

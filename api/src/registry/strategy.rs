@@ -318,7 +318,7 @@ pub trait Strategy: Send + Sync {
     fn prepare_for_create(&self, _cx: &Cx<'_>, _object: &mut Value) {}
 
     /// Restores fields that an update may not change (status), and increments `metadata.generation` when the spec
-    /// changes.
+    /// changes. It must be idempotent, like [`Self::prepare_for_status_update`]: both run twice if the notation of an amount changes.
     fn prepare_for_update(&self, _cx: &Cx<'_>, _new: &mut Value, _old: &Value) {}
 
     /// Validates a new object, except its metadata, which the registry validates.

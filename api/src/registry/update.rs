@@ -17,6 +17,7 @@ use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError};
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
+use api_machinery::schema::Schema;
 use api_machinery::status::Status;
 use api_storage::{Change, Outcome, Updated};
 use serde_json::Value;
@@ -233,11 +234,8 @@ impl Registry {
     ) -> Result<(Vec<String>, Charges), Status> {
         let strategy = &*kind.strategy;
         metadata::keep_for_update(new, old);
-        match part {
-            Part::Main => strategy.prepare_for_update(cx, new, old),
-            Part::Status => strategy.prepare_for_status_update(cx, new, old),
-            Part::Exact => {}
-        }
+        let aligned = prepare(kind, cx, part, new, old);
+        let compared = aligned.as_ref().unwrap_or(old);
         // In kube-apiserver the status of a built-in kind is a struct, which cannot be absent.
         if part == Part::Status && kind.custom().is_none() && old["status"].is_object() && new["status"].is_null() {
             // A separate object gets the defaults, so that the stored spec does not change.
@@ -250,15 +248,17 @@ impl Registry {
         let mut errors = validate_metadata(kind, new);
         errors.append(meta::validate_update(new, old, &Path::root("metadata")));
         match part {
-            Part::Main => errors
-                .append(self.validated(cx, kind, part, new, Some(old), || strategy.validate_update(new, old)).await?),
+            Part::Main => {
+                let validate = || strategy.validate_update(new, compared);
+                errors.append(self.validated(cx, kind, part, new, Some(compared), validate).await?);
+            }
             Part::Status => {
                 if let Some(hooks) = strategy.hooks() {
-                    hooks.check_status_update(cx, self, new, old).await?;
+                    hooks.check_status_update(cx, self, new, compared).await?;
                 }
-                let validate = || strategy.validate_subresource_update(cx, new, old);
-                errors.append(self.validated(cx, kind, part, new, Some(old), validate).await?);
-                errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, old).await);
+                let validate = || strategy.validate_subresource_update(cx, new, compared);
+                errors.append(self.validated(cx, kind, part, new, Some(compared), validate).await?);
+                errors.append(strategy.authorize_subresource_update(cx, self.authorizer(), new, compared).await);
                 // The authorization stops at the deadline. Clients must then get 504, because they do not retry after 422.
                 cx.deadline.check()?;
             }
@@ -274,7 +274,8 @@ impl Registry {
             return Err(kind.invalid(name, &errors));
         }
         strategy.canonicalize(new);
-        apply::keep_times(new, old);
+        apply::keep_times(new, compared);
+        drop(aligned);
         // Unlike other exact updates, `finalize` stores all metadata that the client sends.
         let is_checked = part != Part::Exact || cx.subresource == Some("finalize");
         let admitted = if is_checked { admission::check(self, kind, cx, new, Some(old)).await? } else { Vec::new() };
@@ -293,6 +294,26 @@ impl Registry {
         let warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
         Ok((kept_warnings(warnings, admitted), charges))
     }
+}
+
+/// Runs the kind's preparation of an update. If `new` writes an unchanged amount in another notation, returns a copy of `old` with
+/// that notation, with which `new` must be compared: kube-apiserver stores the new text, but does not count it as a change.
+fn prepare(kind: &Kind, cx: &Cx<'_>, part: Part, new: &mut Value, old: &Value) -> Option<Value> {
+    let run = |new: &mut Value, old: &Value| match part {
+        Part::Main => kind.strategy.prepare_for_update(cx, new, old),
+        Part::Status => kind.strategy.prepare_for_status_update(cx, new, old),
+        Part::Exact => {}
+    };
+    // The fields that the update may not change are restored first, so that they keep their stored notation.
+    run(new, old);
+    if part == Part::Exact || kind.custom().is_some() {
+        return None;
+    }
+    let schema = Schema::built_in();
+    let aligned = schema.with_notation_of(kind.definition(schema)?, old, new)?;
+    // Computes the generation again.
+    run(new, &aligned);
+    Some(aligned)
 }
 
 /// Validates the spec of a namespace that admission has changed in a write to `finalize`, and restores its status.

@@ -4,7 +4,6 @@
 //! Validation expects an object with defaults.
 
 pub(crate) mod affinity;
-pub(crate) mod amounts;
 pub(crate) mod annotations;
 pub(crate) mod containers;
 pub(crate) mod defaults;

@@ -164,30 +164,6 @@ pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {
     }
 }
 
-/// Gives the requests and limits in `owner.resources` the notation of those in `other.resources` if their amounts are equal, so
-/// that [`same`] does not take `1Gi` and `1073741824` for a change. Both are canonical.
-pub(crate) fn align_amounts(owner: &mut Value, other: &Value) {
-    for key in ["requests", "limits"] {
-        if let Some(amounts) = get_mut(owner, &["resources", key]) {
-            align_amount_list(amounts, &other["resources"][key]);
-        }
-    }
-}
-
-/// Applies [`align_amount`] to each entry of a resource list.
-pub(crate) fn align_amount_list(amounts: &mut Value, other: &Value) {
-    for (name, amount) in amounts.as_object_mut().into_iter().flatten() {
-        align_amount(amount, &other[name.as_str()]);
-    }
-}
-
-/// Gives a quantity the notation of `other` if they are equal.
-pub(crate) fn align_amount(amount: &mut Value, other: &Value) {
-    if *amount != *other && quantity(amount).is_some_and(|own| quantity(other) == Some(own)) {
-        amount.clone_from(other);
-    }
-}
-
 /// Converts a quantity to canonical form. An invalid one is left for validation.
 pub(crate) fn canonical_quantity(value: &mut Value) {
     if let Some(quantity) = quantity(value) {

@@ -8,8 +8,7 @@ use crate::resources::lifecycle::{set_generation, update_with_status};
 use crate::resources::pod_spec::template::{validate_endless, validate_selected, validate_template_metadata};
 use crate::resources::pod_spec::{default_template, validate_template_spec};
 use crate::resources::value::{
-    align_amounts, child, default_absent, default_zero, existing_mut, has, int, items_mut, list, name, remove, set,
-    text,
+    child, default_absent, default_zero, existing_mut, has, int, items_mut, list, name, remove, set, text,
 };
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -103,7 +102,8 @@ impl Strategy for StatefulSet {
         let mut errors = validate_spec(&new["spec"], Skipped { template, ..skipped });
         let (new, old, path) = (&new["spec"], &old["spec"], Path::root("spec"));
         check::immutable_selector(new, old, &path, &mut errors);
-        immutable_claims(new, old, &path, &mut errors);
+        let key = "volumeClaimTemplates";
+        check::immutable_shown(&new[key], &old[key], "[]PersistentVolumeClaim", &path.child(key), &mut errors);
         check::immutable_fields(new, old, &["serviceName", "podManagementPolicy"], &path, &mut errors);
         errors
     }
@@ -225,18 +225,6 @@ fn validate_spec(spec: &Value, skipped: Skipped) -> ErrorList {
     }
     validate_endless(&spec["template"], "StatefulSet", &template_path, &mut errors);
     errors
-}
-
-/// Rejects a change of the claim templates. Another notation of the same size is no change.
-fn immutable_claims(new: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
-    const KEY: &str = "volumeClaimTemplates";
-    let mut stored = list(old, KEY).to_vec();
-    for (claim, wanted) in stored.iter_mut().zip(list(new, KEY)) {
-        if let Some(spec) = existing_mut(claim, "spec") {
-            align_amounts(spec, &wanted["spec"]);
-        }
-    }
-    check::immutable_shown(&new[KEY], &Value::Array(stored), "[]PersistentVolumeClaim", &path.child(KEY), errors);
 }
 
 /// The pod template with the volumes that the controller adds, and without the names that it replaces.

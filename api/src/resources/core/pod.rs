@@ -12,8 +12,7 @@ pub(crate) mod warnings;
 use crate::registry::strategy::{
     ALL_VERBS, Column, Cx, Grace, KindInfo, NameRule, SelectableFields, Strategy, Subresource,
 };
-use crate::resources::lifecycle::{bump_generation_if, set_generation};
-use crate::resources::pod_spec::amounts::same_spec;
+use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::pod_spec::containers::{validate_image_spaces, validate_new_containers};
 use crate::resources::pod_spec::defaults::{default_host_ports, default_requests, mirror_service_account};
 use crate::resources::pod_spec::pod_resources::{default_pod_resources, keep_omitted_resources};
@@ -104,7 +103,7 @@ impl Strategy for Pod {
         if let Some(spec) = existing_mut(new, "spec") {
             keep_omitted_resources(spec, &old["spec"]);
         }
-        bump_generation_if(!same_spec(&new["spec"], &old["spec"]), new, old);
+        bump_generation(new, old, &["spec"]);
     }
 
     fn validate(&self, object: &Value) -> ErrorList {

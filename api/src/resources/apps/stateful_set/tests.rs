@@ -105,13 +105,6 @@ fn claims_selector_and_service_are_immutable() {
     assert!(errors[0].ends_with(": field is immutable"), "{errors:?}");
 }
 
-#[test]
-fn the_size_of_a_claim_template_can_be_written_in_another_notation() {
-    let old = created(&StatefulSet, stateful_set(json!({})));
-    let new = updated(&StatefulSet, stateful_set(json!({"volumeClaimTemplates": [claim("1073741824")]})), &old);
-    assert_eq!(messages(StatefulSet.validate_update(&new, &old)), [""; 0]);
-}
-
 // proves: AG-02, AM-30, AM-35
 #[test]
 fn a_row_shows_ready_replicas_and_the_status_is_validated() {

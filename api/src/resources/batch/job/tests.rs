@@ -108,16 +108,6 @@ fn only_a_suspended_job_without_pods_gets_other_resources_and_nodes() {
     );
 }
 
-#[test]
-fn the_resources_of_a_job_can_be_written_in_another_notation() {
-    let with = |memory: &str| {
-        let container = json!({"name": "a", "image": "x:1", "resources": {"limits": {"memory": memory}}});
-        created(&Job, job(json!({"template": {"spec": {"containers": [container]}}})))
-    };
-    assert_eq!(messages(Job.validate_update(&with("1073741824"), &with("1Gi"))), [""; 0]);
-    assert_eq!(Job.validate_update(&with("1G"), &with("1Gi")).len(), 1);
-}
-
 // proves: AG-03, AM-35
 #[test]
 fn a_status_must_be_consistent_and_must_not_go_back() {

@@ -2,7 +2,6 @@
 
 use super::is_true;
 use crate::resources::check;
-use crate::resources::pod_spec::amounts::align_pod_amounts;
 use crate::resources::value::{child, existing_mut, flag, has, int, items_mut, keep, list, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
@@ -41,9 +40,6 @@ fn validate_completions(new: &Value, old: &Value, path: &Path, errors: &mut Erro
 /// While a Job is suspended and has no pods, the resources of its containers and the fields that select nodes can change.
 fn validate_template(new: &Value, old: &Value, path: &Path, errors: &mut ErrorList) {
     let (template, mut stored) = (&new["template"], old["spec"]["template"].clone());
-    if let Some(spec) = existing_mut(&mut stored, "spec") {
-        align_pod_amounts(spec, &template["spec"]);
-    }
     let status = &old["status"];
     let is_idle =
         (!has(status, "startTime") || is_true(status, "Suspended")) && int(status, "active").unwrap_or(0) == 0;

@@ -3,9 +3,7 @@
 use super::{STORAGE_CLASS, mirror_sources, validate_claim_spec};
 use crate::resources::check;
 use crate::resources::pod_spec::quantities::validate_value;
-use crate::resources::value::{
-    align_amounts, annotation, existing_mut, has, keep, pairs, quantity, remove, same, text,
-};
+use crate::resources::value::{annotation, existing_mut, has, keep, pairs, quantity, remove, same, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use api_machinery::quantity::Quantity;
@@ -27,7 +25,6 @@ pub(super) fn validate(new: &Value, old: &Value) -> ErrorList {
         keep(&mut kept, spec, "volumeName");
     }
     validate_class(new, old, &mut wanted, &mut errors);
-    align_amounts(&mut wanted, &kept);
     if text(&new["status"], "phase") == "Bound" {
         if let Some(requests) = existing_mut(&mut wanted, "resources").and_then(|all| existing_mut(all, "requests")) {
             keep(requests, &kept["resources"]["requests"], "storage");

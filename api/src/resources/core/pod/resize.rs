@@ -1,7 +1,6 @@
 //! `pods/resize`: changes the CPU and memory of a running pod's containers.
 
-use crate::resources::lifecycle::{bump_generation_if, keep_metadata};
-use crate::resources::pod_spec::amounts::{align_pod_amounts, same_spec};
+use crate::resources::lifecycle::{bump_generation, keep_metadata};
 use crate::resources::pod_spec::pod_resources::{default_pod_resources, has_pod_resources, keep_omitted_resources};
 use crate::resources::value::{existing_mut, has, items_mut, keep, list, remove, same, set, size, text};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -37,7 +36,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
     set(new, "spec", spec);
     keep(new, old, "status");
     keep_metadata(new, old);
-    bump_generation_if(!same_spec(&new["spec"], &old["spec"]), new, old);
+    bump_generation(new, old, &["spec"]);
 }
 
 /// Validates the change. The rules for the whole pod are checked before.
@@ -57,7 +56,6 @@ pub(super) fn validate(new: &Value, old: &Value, errors: &mut ErrorList) {
         errors.push(Error::forbidden(&path, "Pod running on node without support for resize"));
     }
     let mut rest = wanted.clone();
-    align_pod_amounts(&mut rest, stored);
     if has_pod_resources(wanted) || has_pod_resources(stored) {
         validate_pod(wanted, stored, &mut rest, &path, errors);
     }
@@ -204,18 +202,6 @@ mod tests {
         let mut want = merged(&old, &want);
         want["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("200m");
         assert_eq!(new, want);
-    }
-
-    #[test]
-    fn an_amount_in_another_notation_is_not_resized() {
-        let mut old = pod();
-        old["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"] = json!("1Gi");
-        for name in ["memory", "ephemeral-storage"] {
-            let (new, errors) = resized(&old, |pod| {
-                pod["spec"]["containers"][0]["resources"]["requests"][name] = json!("1073741824");
-            });
-            assert_eq!((errors.as_str(), new["metadata"]["generation"].as_i64()), ("", Some(1)), "{name}");
-        }
     }
 
     // proves: AM-36

@@ -1,7 +1,6 @@
 //! Validates updates of a pod's spec. Only images, the deadline, additional tolerations and the removal of scheduling gates
 //! are allowed.
 
-use crate::resources::pod_spec::amounts::same_spec;
 use crate::resources::pod_spec::containers::validate_image_spaces;
 use crate::resources::pod_spec::scheduling::validate_tolerations;
 use crate::resources::value::{by_text, child, int, items_mut, keep, list, pairs, same, text};
@@ -56,7 +55,7 @@ pub(super) fn validate_spec(new: &Value, old: &Value, errors: &mut ErrorList) {
     if !list(old, "schedulingGates").is_empty() {
         validate_gated(new, old, &mut rest, &path, errors);
     }
-    if !same_spec(&rest, old) {
+    if !same(&rest, old) {
         let (old, rest) = (Schema::internal_lines("PodSpec", old), Schema::internal_lines("PodSpec", &rest));
         errors.push(Error::forbidden(&path, format!("{OTHER_FIELDS}\n{}", textdiff::unified(&old, &rest))));
     }

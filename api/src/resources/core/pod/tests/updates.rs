@@ -139,29 +139,6 @@ fn an_update_cannot_override_the_se_linux_options_of_the_pod_with_empty_ones() {
 }
 
 #[test]
-fn an_update_may_write_amounts_in_another_notation() {
-    let sized = |size: &str| {
-        let resources = json!({"requests": {"memory": size}, "limits": {"memory": size}});
-        let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
-        let mut pod = with("overhead", json!({"memory": size}));
-        pod["spec"]["containers"][0]["resources"] = resources.clone();
-        pod["spec"]["initContainers"] = json!([{"name": "i", "image": "x", "resources": resources}]);
-        pod["spec"]["resources"] = resources;
-        pod["spec"]["volumes"] = json!([
-            {"name": "a", "emptyDir": {"sizeLimit": size}},
-            {"name": "b", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}},
-        ]);
-        pod
-    };
-    let old = created(&Pod, sized("1Gi"));
-    let new = updated(&Pod, sized("1073741824"), &old);
-    assert_eq!(messages(Pod.validate_update(&new, &old)), [""; 0]);
-    assert_eq!(new["metadata"]["generation"], 1);
-    assert_eq!(new["spec"]["overhead"]["memory"], "1073741824");
-    assert!(!Pod.validate_update(&updated(&Pod, sized("1G"), &old), &old).is_empty());
-}
-
-#[test]
 fn a_pod_that_has_an_invalid_deletion_cost_can_be_updated() {
     let valid = created(&Pod, pod());
     let mut invalid = valid.clone();
