@@ -2,9 +2,11 @@
 
 use super::numbers::{DESIRED_REPLICAS, MAX_REPLICAS, max_pods, replicas};
 use crate::objects::{Labels, annotation, controller_reference, created, name};
+use api_machinery::schema::Schema;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Label that distinguishes the pods of different templates.
@@ -33,6 +35,9 @@ const NAME_BYTES_MAX: usize = 253;
 const SAFE_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// Separates the set with the Deployment's template (the oldest, if there are several) from the others.
+///
+/// As in kube-controller-manager, amounts are compared by value. That comparison is slow, so a set with the same notation is
+/// preferred.
 pub fn split(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Option<Arc<ReplicaSet>>, Vec<Arc<ReplicaSet>>) {
     let mut sorted = sets.to_vec();
     sorted.sort_by(|left, right| {
@@ -40,10 +45,14 @@ pub fn split(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Option<Arc<R
     });
     let wanted = template(deployment);
     let metadata = metadata_without_hash(wanted);
-    let has_template = |set: &&Arc<ReplicaSet>| {
-        set.spec.template.as_ref().is_some_and(|own| own.spec == wanted.spec && metadata_without_hash(own) == metadata)
+    let oldest_with = |is_wanted: &dyn Fn(&PodTemplateSpec) -> bool| {
+        let has_template = |own: &PodTemplateSpec| is_wanted(own) && metadata_without_hash(own) == metadata;
+        sorted.iter().find(|set| set.spec.template.as_ref().is_some_and(has_template)).cloned()
     };
-    let new = sorted.iter().find(has_template).cloned();
+    let new = oldest_with(&|own| own.spec == wanted.spec).or_else(|| {
+        let spec = json!(wanted.spec);
+        oldest_with(&|own| differs_only_in_notation(&json!(own.spec), &spec))
+    });
     let new_name = new.as_ref().map(|set| set.metadata.name.clone());
     let old = sorted.into_iter().filter(|set| Some(&set.metadata.name) != new_name.as_ref()).collect();
     (new, old)
@@ -147,6 +156,13 @@ pub fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
 
 fn template(deployment: &Deployment) -> &PodTemplateSpec {
     &deployment.spec.template
+}
+
+/// True if two PodSpecs differ, but only in the notation of amounts, such as `1Gi` and `1073741824`.
+fn differs_only_in_notation(spec: &Value, other: &Value) -> bool {
+    let schema = Schema::built_in();
+    let definition = schema.named("io.k8s.api.core.v1.PodSpec").expect("PodSpec is a built-in type");
+    schema.with_notation_of(definition, spec, other).is_some_and(|aligned| aligned == *other)
 }
 
 fn metadata_without_hash(template: &PodTemplateSpec) -> ObjectMeta {

@@ -345,3 +345,19 @@ fn a_set_is_new_only_if_its_template_has_the_same_labels_besides_the_hash() {
     labels.insert("tier".to_owned(), "front".to_owned());
     assert_eq!(template::split(&deployment, &sets), (None, sets.to_vec()));
 }
+
+#[test]
+fn another_notation_of_an_amount_needs_no_new_set() {
+    let with = |image: &str, memory: &str| {
+        let mut pod = pod_template(image);
+        pod["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": memory}});
+        let mut deployment = deployment("");
+        deployment.spec.template = serde_json::from_value(pod).unwrap();
+        deployment
+    };
+    let sets = [Arc::new(template::new_set(&with("v1", "1Gi"), 1, 1))];
+    let has_set = |image: &str, memory: &str| template::split(&with(image, memory), &sets).0.is_some();
+    assert!(has_set("v1", "1073741824"));
+    assert!(!has_set("v1", "1G"));
+    assert!(!has_set("v2", "1073741824"));
+}
