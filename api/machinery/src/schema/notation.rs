@@ -7,6 +7,10 @@ use serde_json::Value;
 use super::{Definition, Field, Scalar, Schema, Shape};
 use crate::quantity::Quantity;
 
+/// The only type in which the notation has a meaning: `1Mi` is a valid `divisor`, and `1048576` is not. It is never aligned, because
+/// an aligned copy of a valid object must be valid, too. Some rules are skipped if the stored object already violates them.
+const WITH_DIVISOR: &str = "io.k8s.api.core.v1.ResourceFieldSelector";
+
 impl Schema {
     /// A copy of `value` whose quantities are written as in `other` if the amounts are equal. `None` if that changes nothing.
     /// Both have the type `definition` of this schema. List items are paired by position.
@@ -66,7 +70,8 @@ fn find_quantities(definitions: &[Definition]) -> Vec<bool> {
     loop {
         let is_found = |definition: &Definition| {
             definition.scalar == Some(Scalar::Quantity)
-                || definition.fields().any(|(_, field)| has_quantities(field, &found))
+                || (&*definition.name != WITH_DIVISOR
+                    && definition.fields().any(|(_, field)| has_quantities(field, &found)))
         };
         let next: Vec<bool> = definitions.iter().map(is_found).collect();
         if next == found {

@@ -114,3 +114,25 @@ async fn the_resources_of_a_job_can_be_written_in_another_notation() {
     };
     assert_eq!(rewrite(&Server::start().await, "/apis/batch/v1/namespaces/default/jobs", "", job).await, (422, None));
 }
+
+#[tokio::test]
+async fn an_invalid_notation_of_a_divisor_is_rejected() {
+    let server = Server::start().await;
+    let containers = |divisor: &str| {
+        let source = json!({"resourceFieldRef": {"resource": "limits.memory", "divisor": divisor}});
+        json!([{"name": "c", "image": "i", "env": [{"name": "A", "valueFrom": source}]}])
+    };
+    let cases = [
+        (PODS.to_owned(), pod("1Gi"), "/spec/containers"),
+        (format!("{APPS}/deployments"), workload("1Gi"), "/spec/template/spec/containers"),
+        (format!("{APPS}/statefulsets"), workload("1Gi"), "/spec/template/spec/containers"),
+    ];
+    for (collection, mut object, pointer) in cases {
+        *object.pointer_mut(pointer).expect("containers") = containers("1Mi");
+        server.post(&collection, &object).await.expect(201);
+        *object.pointer_mut(pointer).expect("containers") = containers("1048576");
+        let (code, _, message) = server.patch(&format!("{collection}/a"), "merge-patch", &object).await.rejection();
+        assert_eq!(code, 422, "{message}");
+        assert!(message.contains("only divisor's values"), "{message}");
+    }
+}
