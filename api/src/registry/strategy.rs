@@ -318,13 +318,14 @@ pub trait Strategy: Send + Sync {
     fn prepare_for_create(&self, _cx: &Cx<'_>, _object: &mut Value) {}
 
     /// Restores fields that an update may not change (status), and increments `metadata.generation` when the spec
-    /// changes. It must be idempotent, like [`Self::prepare_for_status_update`]: both run twice if the notation of an amount changes.
+    /// changes.
     fn prepare_for_update(&self, _cx: &Cx<'_>, _new: &mut Value, _old: &Value) {}
 
     /// Validates a new object, except its metadata, which the registry validates.
     fn validate(&self, object: &Value) -> ErrorList;
 
-    /// Validates a change, except that of metadata. Both objects have defaults applied.
+    /// Validates a change, except that of metadata. Both objects have defaults applied. In a built-in kind, unchanged amounts
+    /// have the same notation in both, so they can be compared as text.
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let _ = old;
         self.validate(new)

@@ -12,12 +12,12 @@ use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
 use super::{Registry, Written, typed_size};
 use crate::admission::{self, Charges, Operation, dynamic};
+use crate::resources::lifecycle::old_in_new_notation;
 use api_machinery::apply;
 use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError};
 use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
-use api_machinery::schema::Schema;
 use api_machinery::status::Status;
 use api_storage::{Change, Outcome, Updated};
 use serde_json::Value;
@@ -234,7 +234,13 @@ impl Registry {
     ) -> Result<(Vec<String>, Charges), Status> {
         let strategy = &*kind.strategy;
         metadata::keep_for_update(new, old);
-        let aligned = prepare(kind, cx, part, new, old);
+        match part {
+            Part::Main => strategy.prepare_for_update(cx, new, old),
+            Part::Status => strategy.prepare_for_status_update(cx, new, old),
+            Part::Exact => {}
+        }
+        // Another notation of an amount is stored, but the validation must not see it as a change.
+        let aligned = if part == Part::Exact || kind.custom().is_some() { None } else { old_in_new_notation(new, old) };
         let compared = aligned.as_ref().unwrap_or(old);
         // In kube-apiserver the status of a built-in kind is a struct, which cannot be absent.
         if part == Part::Status && kind.custom().is_none() && old["status"].is_object() && new["status"].is_null() {
@@ -294,26 +300,6 @@ impl Registry {
         let warnings = if part == Part::Main { strategy.warnings(new, Some(old)) } else { Vec::new() };
         Ok((kept_warnings(warnings, admitted), charges))
     }
-}
-
-/// Runs the kind's preparation of an update. If `new` writes an unchanged amount in another notation, returns a copy of `old` with
-/// that notation, with which `new` must be compared: kube-apiserver stores the new text, but does not count it as a change.
-fn prepare(kind: &Kind, cx: &Cx<'_>, part: Part, new: &mut Value, old: &Value) -> Option<Value> {
-    let run = |new: &mut Value, old: &Value| match part {
-        Part::Main => kind.strategy.prepare_for_update(cx, new, old),
-        Part::Status => kind.strategy.prepare_for_status_update(cx, new, old),
-        Part::Exact => {}
-    };
-    // The fields that the update may not change are restored first, so that they keep their stored notation.
-    run(new, old);
-    if part == Part::Exact || kind.custom().is_some() {
-        return None;
-    }
-    let schema = Schema::built_in();
-    let aligned = schema.with_notation_of(kind.definition(schema)?, old, new)?;
-    // Computes the generation again.
-    run(new, &aligned);
-    Some(aligned)
 }
 
 /// Validates the spec of a namespace that admission has changed in a write to `finalize`, and restores its status.

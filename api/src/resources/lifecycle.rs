@@ -1,6 +1,9 @@
 //! Shared handling of `metadata.generation` and `status` in writes.
 
-use crate::resources::value::{keep, remove, same, set};
+use crate::resources::value::{keep, remove, set};
+use api_machinery::meta;
+use api_machinery::schema::Schema;
+use api_machinery::value::{get, semantic_eq};
 use serde_json::{Value, json};
 
 /// Prepares a new object: sets generation 1 and an empty status.
@@ -30,8 +33,22 @@ pub(crate) fn keep_metadata(new: &mut Value, old: &Value) {
 
 /// Increments the generation if any of the fields `keys` has changed.
 pub(crate) fn bump_generation(new: &mut Value, old: &Value, keys: &[&str]) {
-    let changed = keys.iter().any(|key| !same(&new[*key], &old[*key]));
+    let changed = keys.iter().any(|key| has_changed(new, old, &[*key]));
     bump_generation_if(changed, new, old);
+}
+
+/// True if an update of a built-in object changes the field at `path`. Another notation of an amount is no change.
+pub(crate) fn has_changed(new: &Value, old: &Value, path: &[&str]) -> bool {
+    let differs = |old: &Value| !semantic_eq(get(new, path), get(old, path));
+    differs(old) && old_in_new_notation(new, old).is_none_or(|aligned| differs(&aligned))
+}
+
+/// A copy of the stored built-in object `old` whose unchanged amounts are written as in `new`, such as `1073741824` for `1Gi`.
+/// `None` if no notation differs.
+pub(crate) fn old_in_new_notation(new: &Value, old: &Value) -> Option<Value> {
+    let (schema, api_version) = (Schema::built_in(), meta::api_version(old));
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    schema.with_notation_of(schema.kind(group, version, meta::kind(old))?, old, new)
 }
 
 /// Sets the generation to that of `old`, incremented if `changed`.

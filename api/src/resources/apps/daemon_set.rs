@@ -3,11 +3,11 @@
 use crate::registry::strategy::{Column, Cx, KindInfo, Strategy, Subresource, keep_all_but_status};
 use crate::resources::apps::{validate_collisions, validate_counters, validate_not_empty};
 use crate::resources::core::pod::warnings;
-use crate::resources::lifecycle::{set_generation, update_with_status};
+use crate::resources::lifecycle::{has_changed, set_generation, update_with_status};
 use crate::resources::pod_spec::default_template;
 use crate::resources::pod_spec::template::{validate_changed_template, validate_endless, validate_selected};
 use crate::resources::value::{
-    annotation, child, default_absent, default_zero, existing_mut, has, int, name, same, set, text,
+    annotation, child, default_absent, default_zero, existing_mut, has, int, name, set, text,
 };
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -64,7 +64,7 @@ impl Strategy for DaemonSet {
 
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         update_with_status(new, old);
-        let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
+        let changed = has_changed(new, old, &["spec", "template"]);
         let template = template_generation(old) + i64::from(changed);
         meta::set_annotation(new, TEMPLATE_GENERATION, &template.to_string());
     }

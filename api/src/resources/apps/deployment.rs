@@ -4,7 +4,7 @@ use crate::registry::strategy::{ALL_VERBS, Column, Cx, KindInfo, NameRule, Strat
 use crate::resources::apps::{
     replicated_warnings, validate_available, validate_collisions, validate_counters, validate_replicated,
 };
-use crate::resources::lifecycle::{bump_generation_if, create_with_status};
+use crate::resources::lifecycle::{bump_generation_if, create_with_status, has_changed};
 use crate::resources::pod_spec::default_template;
 use crate::resources::value::{
     child, default_absent, default_zero, drop_zero, existing_mut, has, int, keep, name, same, text,
@@ -64,7 +64,7 @@ impl Strategy for Deployment {
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         keep(new, old, "status");
         let annotations = |object: &Value| object["metadata"]["annotations"].clone();
-        let changed = !same(&new["spec"], &old["spec"]) || !same(&annotations(new), &annotations(old));
+        let changed = has_changed(new, old, &["spec"]) || !same(&annotations(new), &annotations(old));
         bump_generation_if(changed, new, old);
     }
 
