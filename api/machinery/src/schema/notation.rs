@@ -15,51 +15,79 @@ impl Schema {
     /// A copy of `value` whose quantities are written as in `other` if the amounts are equal. `None` if that changes nothing.
     /// Both have the type `definition` of this schema. List items are paired by position.
     ///
-    /// Only fields that can contain a quantity are read, and only those that differ are entered.
+    /// Reads only the fields that can contain a quantity, and makes at most one copy.
     pub fn with_notation_of(&self, definition: &Definition, value: &Value, other: &Value) -> Option<Value> {
+        let types = self.has_quantities.get_or_init(|| find_quantities(&self.definitions));
+        let mut walk = Walk { schema: self, types, root: value, path: Vec::new(), copy: None };
+        walk.definition(definition, value, other);
+        walk.copy
+    }
+}
+
+/// A search for equal quantities with different notations.
+struct Walk<'a> {
+    schema: &'a Schema,
+    /// The result of [`find_quantities`].
+    types: &'a [bool],
+    root: &'a Value,
+    /// The current position in `root`.
+    path: Vec<Step<'a>>,
+    /// `root` with the replacements so far.
+    copy: Option<Value>,
+}
+
+enum Step<'a> {
+    Name(&'a str),
+    Index(usize),
+}
+
+impl<'a> Walk<'a> {
+    fn definition(&mut self, definition: &Definition, value: &'a Value, other: &Value) {
         if definition.scalar == Some(Scalar::Quantity) {
             let amount = |text: &Value| text.as_str()?.parse::<Quantity>().ok();
-            return (value != other && amount(value)? == amount(other)?).then(|| other.clone());
+            if value != other && amount(value).is_some_and(|own| amount(other) == Some(own)) {
+                self.replace(other);
+            }
+            return;
         }
-        self.align_entries(value, other, |name| definition.field(name))
+        for (name, own) in value.as_object().into_iter().flatten() {
+            if let Some(field) = definition.field(name).filter(|field| has_quantities(field, self.types)) {
+                self.enter(Step::Name(name), field, own, &other[name.as_str()]);
+            }
+        }
     }
 
-    fn align_field(&self, field: &Field, value: &Value, other: &Value) -> Option<Value> {
-        let types = self.has_quantities.get_or_init(|| find_quantities(&self.definitions));
-        if !has_quantities(field, types) || value == other {
-            return None;
-        }
-        match &field.shape {
-            Shape::Ref(index) => self.with_notation_of(self.at(*index), value, other),
-            Shape::Map(item) => self.align_entries(value, other, |_| Some(&**item)),
-            Shape::List(item) => {
-                let mut copy: Option<Value> = None;
-                for (index, (own, theirs)) in value.as_array()?.iter().zip(other.as_array()?).enumerate() {
-                    if let Some(aligned) = self.align_field(item, own, theirs) {
-                        copy.get_or_insert_with(|| value.clone())[index] = aligned;
-                    }
+    fn enter(&mut self, step: Step<'a>, field: &Field, value: &'a Value, other: &Value) {
+        let schema = self.schema;
+        self.path.push(step);
+        match (&field.shape, value) {
+            (Shape::Ref(index), _) => self.definition(schema.at(*index), value, other),
+            (Shape::Map(item), Value::Object(entries)) => {
+                for (name, own) in entries {
+                    self.enter(Step::Name(name), item, own, &other[name.as_str()]);
                 }
-                copy
             }
-            _ => None,
+            (Shape::List(item), Value::Array(items)) => {
+                for (index, own) in items.iter().enumerate() {
+                    self.enter(Step::Index(index), item, own, &other[index]);
+                }
+            }
+            _ => {}
         }
+        self.path.pop();
     }
 
-    /// Aligns the fields of a struct or the entries of a map.
-    fn align_entries<'f>(
-        &self,
-        value: &Value,
-        other: &Value,
-        field_of: impl Fn(&str) -> Option<&'f Field>,
-    ) -> Option<Value> {
-        let mut copy: Option<Value> = None;
-        for (name, own) in value.as_object()? {
-            let name = name.as_str();
-            if let Some(aligned) = field_of(name).and_then(|field| self.align_field(field, own, &other[name])) {
-                copy.get_or_insert_with(|| value.clone())[name] = aligned;
-            }
+    /// Sets the quantity at the current position of the copy.
+    fn replace(&mut self, text: &Value) {
+        let root = self.root;
+        let mut place = self.copy.get_or_insert_with(|| root.clone());
+        for step in &self.path {
+            place = match *step {
+                Step::Name(name) => &mut place[name],
+                Step::Index(index) => &mut place[index],
+            };
         }
-        copy
+        place.clone_from(text);
     }
 }
 
