@@ -15,10 +15,13 @@ fn claim(size: &str) -> Value {
 
 fn pod(size: &str) -> Value {
     let amounts = json!({"memory": size, "ephemeral-storage": size});
+    let resources = json!({"requests": amounts, "limits": amounts});
     json!({"metadata": {"name": "a"}, "spec": {
         // Without the token, admission adds no volume.
         "automountServiceAccountToken": false,
-        "containers": [{"name": "c", "image": "i", "resources": {"requests": amounts, "limits": amounts}}],
+        "containers": [{"name": "c", "image": "i", "resources": resources}],
+        "initContainers": [{"name": "init", "image": "i", "resources": resources}],
+        "resources": {"requests": {"memory": size}, "limits": {"memory": size}},
         "volumes": [
             {"name": "a", "emptyDir": {"sizeLimit": size}},
             {"name": "b", "ephemeral": {"volumeClaimTemplate": {"spec": claim(size)["spec"]}}},
@@ -73,7 +76,15 @@ async fn an_update_of_the_status_does_not_change_the_notation_of_the_spec() {
 #[tokio::test]
 async fn an_update_may_write_amounts_in_another_notation() {
     let server = Server::start().await;
-    assert_eq!(rewrite(&server, PODS, "", pod).await, (422, None));
+    let class = json!({"metadata": {"name": "r"}, "handler": "h", "overhead": {"podFixed": {"memory": "1Gi"}}});
+    server.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.expect(201);
+    let with_overhead = |size: &str| {
+        let mut pod = pod(size);
+        pod["spec"]["runtimeClassName"] = json!("r");
+        pod["spec"]["overhead"] = json!({"memory": size});
+        pod
+    };
+    assert_eq!(rewrite(&server, PODS, "", with_overhead).await, (422, None));
     assert_eq!(rewrite(&server, "/api/v1/namespaces/default/persistentvolumeclaims", "", claim).await, (422, None));
     let devices = |size: &str| {
         json!({"metadata": {"name": "a"}, "spec": {"devices": {"requests": [
