@@ -64,6 +64,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
             "the cluster does not use {}: move it away, or name the file of the cluster with --encryption-provider-config",
             keys.display()
         );
+        check_existing_keys(&data_dir.join("pki"), &response)?;
         save(&data_dir, &response)?;
         anyhow::Ok(own.or(Settings {
             initial_cluster: Some(response.initial_cluster),
@@ -141,6 +142,20 @@ fn own_settings(settings: &Settings, local: IpAddr) -> Result<Settings> {
         }),
         ..Settings::default()
     })
+}
+
+/// Fails if the response would overwrite keys that are not from this cluster. A server that joins again can have former keys of the
+/// cluster. It is recognized by the key of service-account tokens, which no rotation replaces.
+fn check_existing_keys(pki: &Path, response: &Response) -> Result<()> {
+    // `None` if the folder or the response lacks the file.
+    let is_same = |name: &str| Some(std::fs::read(pki.join(name)).ok()? == response.files.get(name)?.as_bytes());
+    let keys = ["ca.key", "store-ca.key", "service-account.key", ENCRYPTION_FILE];
+    ensure!(
+        is_same("service-account.key") == Some(true) || keys.into_iter().all(|name| is_same(name) != Some(false)),
+        "{} has other keys than the cluster, and the join would overwrite them: check --data-dir, or move that folder away",
+        pki.display()
+    );
+    Ok(())
 }
 
 /// Writes the keys of the cluster.

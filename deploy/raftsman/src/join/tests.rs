@@ -228,6 +228,7 @@ async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() 
     old.apply(&exchange).unwrap();
     old.renew_due().unwrap();
     old.ensure_server("b", &[]).unwrap();
+    std::fs::copy(path("a/pki/service-account.key"), path("b/pki/service-account.key")).unwrap();
 
     let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
     join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
@@ -235,6 +236,28 @@ async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() 
     let pki = Pki::of_server(&path("b")).unwrap();
     pki.ensure_server("b", &[]).unwrap();
     assert!(pki.accepts("store-ca", "b.store") && pki.accepts("ca", "admin"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_does_not_overwrite_the_keys_of_another_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    crate::files::write_private(&path("a/pki/encryption.yaml"), b"keys").unwrap();
+    crate::files::create_private_folder(&path("b/pki")).unwrap();
+    for name in ["ca.key", "store-ca.key", "service-account.key", "encryption.yaml"] {
+        let key = path("b/pki").join(name);
+        crate::files::write_private(&key, b"other").unwrap();
+        let error = join(&path("b"), &url, &token.to_string(), "b").await.unwrap_err();
+        assert!(format!("{error:#}").contains("would overwrite"), "{name}: {error:#}");
+        assert_eq!(std::fs::read(&key).unwrap(), b"other");
+        std::fs::remove_file(key).unwrap();
+    }
+    // As after an interrupted join.
+    std::fs::copy(path("a/pki/store-ca.key"), path("b/pki/store-ca.key")).unwrap();
+    join(&path("b"), &url, &token.to_string(), "b").await.unwrap();
+    member.shut_down().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -256,7 +279,8 @@ async fn a_server_does_not_join_with_encryption_keys_that_the_cluster_lacks() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let (admission, member, _supervisor) = admission(&path("a")).await;
-    let keys = Pki::of_server(&path("b")).unwrap().encryption_file();
+    crate::files::create_private_folder(&path("b/pki")).unwrap();
+    let keys = path("b/pki/encryption.yaml");
     crate::files::write_private(&keys, b"keys").unwrap();
     let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
     let error = join(&path("b"), &url, &token.to_string(), "b").await.unwrap_err();
