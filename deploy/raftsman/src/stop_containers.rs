@@ -3,7 +3,7 @@
 use crate::config::{PodNetwork, Settings};
 use crate::server::{DEFAULT_LOG_FILTER, etcd};
 use crate::{agent, backup, data_dir, files, runtimes};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use daemon::logs;
 use node::Tools;
@@ -30,9 +30,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         Some(given) => vec![given.clone()],
         None => with_nodes(data_dir::of_agent_service(), data_dir::of_service()),
     };
-    // A failure in one directory does not skip the other.
-    let stopped: Vec<_> = directories.iter().map(|directory| stop(directory)).collect();
-    stopped.into_iter().collect()
+    stop_all(&directories)
+}
+
+/// Continues after a failure in one directory. The error has a line for each directory that failed.
+fn stop_all(directories: &[PathBuf]) -> Result<()> {
+    let mut failures = Vec::new();
+    for directory in directories {
+        if let Err(error) = stop(directory) {
+            failures.push(format!("{}: {}", directory.display(), crate::message(&error)));
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
 }
 
 /// The directories in which a node has run, or else that of the server. A machine that has changed its role has both.
@@ -135,6 +145,19 @@ mod tests {
         assert_eq!(found(), [agent.as_path()]);
         fs::create_dir_all(server.join("node")).unwrap();
         assert_eq!(found(), [agent.as_path(), server.as_path()]);
+    }
+
+    #[test]
+    fn the_errors_of_both_directories_are_reported() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().unwrap();
+        let directories = ["agent", "server"].map(|name| folder.path().join(name));
+        for directory in &directories {
+            fs::create_dir(directory).unwrap();
+            fs::set_permissions(directory, fs::Permissions::from_mode(0o1777)).unwrap();
+        }
+        let error = stop_all(&directories).unwrap_err().to_string();
+        assert!(error.contains("agent is shared") && error.contains("server is shared"), "{error}");
     }
 
     #[test]
