@@ -145,6 +145,7 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     check_lost_store(config)?;
     nodes::release_disk_reserve(config);
     let pki = Pki::of_server(&config.data_dir)?;
+    encryption::check_new_cluster(config, &pki)?;
     let certificates = Certificates::open(config, &pki)?;
     // Other warnings about certificates begin only when there is a quorum.
     if let Err(error) = pki.check_store_ca() {

@@ -3,13 +3,13 @@
 use crate::config::Config;
 use crate::files;
 use crate::pki::Pki;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use api_storage::{Encryption, EncryptionConfig};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use daemon::{OnError, Supervisor, TaskKind};
 use std::convert::Infallible;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use store_client::Store;
@@ -124,6 +124,27 @@ impl Keys {
     }
 }
 
+/// Rejects `--secrets-encryption` without keys before a new cluster of several servers forms. [`Keys::open`] needs a quorum for
+/// this error, which the last server does not get after the others have exited.
+pub(super) fn check_new_cluster(config: &Config, pki: &Pki) -> Result<()> {
+    // Later, `--initial-cluster` can name servers that were removed.
+    let is_new = !config.has_joined && !config.data_dir.join("store/identity.json").exists();
+    let has_others = config.initial_cluster.iter().any(|(name, _)| *name != config.name);
+    if config.encryption.is_wanted && is_new && has_others {
+        let own = pki.encryption_file();
+        ensure!(own.exists(), needs_shared_file(&own));
+    }
+    Ok(())
+}
+
+fn needs_shared_file(own: &Path) -> anyhow::Error {
+    anyhow!(
+        "--secrets-encryption: the other servers could not read Secrets that this one encrypts. Write the same {} for all \
+         servers first, as deploy/ENCRYPTION.md shows",
+        own.display()
+    )
+}
+
 /// The server's own file with keys. `None` if there is none and `is_wanted` is false.
 async fn own_file(
     is_wanted: bool,
@@ -145,12 +166,7 @@ async fn own_file(
         return Ok(None);
     }
     // Counted after the store has responded: at its first start, a member knows no others until it has their log.
-    ensure!(
-        members() <= 1,
-        "--secrets-encryption: the other servers could not read Secrets that this one encrypts. Write the same {} for all \
-         servers first, as deploy/ENCRYPTION.md shows",
-        own.display()
-    );
+    ensure!(members() <= 1, needs_shared_file(&own));
     files::write_private(&own, generate().as_bytes())?;
     tracing::info!("new Secrets are encrypted from now on; `raftsman reencrypt` encrypts the existing ones");
     Ok(Some(own))
@@ -202,7 +218,6 @@ mod tests {
     use k8s_openapi::api::core::v1::{Secret, Service};
     use kube::Api;
     use kube::api::{ObjectMeta, PostParams};
-    use std::path::Path;
     use store_client::MemoryStore;
     use store_types::etcdserverpb::PutRequest;
 
@@ -357,6 +372,25 @@ mod tests {
         first.shut_down().await;
         let error = opened.err().unwrap().to_string();
         assert!(error.contains("the other servers") && !pki.encryption_file().exists(), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_server_of_a_new_cluster_reports_missing_keys_without_a_quorum() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config = config(folder.path());
+        config.encryption.is_wanted = true;
+        // Without --listen-peer-urls, the store would fail instead of waiting for the peers.
+        config.initial_cluster = ["default", "b"].map(|name| (name.to_owned(), format!("https://{name}:1"))).into();
+        let error = start_control_plane(&config, &Stages::default()).await.err().unwrap().to_string();
+        assert!(error.starts_with("--secrets-encryption"), "{error}");
+
+        let pki = Pki::of_server(folder.path()).unwrap();
+        std::fs::create_dir_all(folder.path().join("store")).unwrap();
+        for file in [pki.encryption_file(), folder.path().join("store/identity.json")] {
+            std::fs::write(&file, "").unwrap();
+            check_new_cluster(&config, &pki).unwrap();
+            std::fs::remove_file(file).unwrap();
+        }
     }
 
     // proves: SE-15
