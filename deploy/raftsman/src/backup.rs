@@ -4,6 +4,7 @@
 //! a socket in its data directory ([`socket`]), which only users who can read the keys there can open.
 
 pub(crate) mod attached;
+pub(crate) mod named;
 pub(crate) mod regular;
 pub(crate) mod socket;
 mod target;
@@ -65,7 +66,11 @@ impl Save {
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
         warn_if_unconfirmed(&archive);
-        warn_if_keys_are_lacking(&archive.files()?);
+        let files = archive.files()?;
+        warn_if_keys_are_lacking(&files);
+        for named::Named { setting, path } in named::lacking(&files) {
+            eprintln!("warning: the backup has no copy of {path:?} (--{setting}): a new machine needs it, too");
+        }
         Ok(())
     }
 }

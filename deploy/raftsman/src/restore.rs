@@ -78,15 +78,17 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for file in files.iter().filter(|file| file.name != SETTINGS_FILE) {
         attached::write(staging.path(), file)?;
     }
-    let warning = settings.as_ref().and_then(|settings| settings.warning_for(&name));
-    if let Some(settings) = settings {
+    let mut warnings = Vec::new();
+    if let Some(mut settings) = settings {
+        warnings.extend(settings.warning_for(&name));
+        warnings.extend(settings.use_copies(&arguments.data_dir, &files)?);
         let text = settings.adapted(&arguments.data_dir, &name, initial_cluster)?;
         crate::files::write_private(&staging.path().join(SETTINGS_FILE), text.as_bytes())?;
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
     warn_if_keys_are_lacking(&files);
     report(arguments, &archive, &restored, (!is_alone).then_some(origin), is_server);
-    if let Some(warning) = warning {
+    for warning in warnings {
         eprintln!("warning: {}: {warning}", arguments.data_dir.join(SETTINGS_FILE).display());
     }
     Ok(())
@@ -124,16 +126,40 @@ mod tests {
         }
     }
 
+    fn create_keys_and_store(data_dir: &std::path::Path) {
+        std::fs::create_dir(data_dir).unwrap();
+        crate::pki::Pki::create(&data_dir.join("pki")).unwrap();
+        crate::runtimes::one().unwrap().block_on(async {
+            let config = store::Config::single(data_dir.join("store"));
+            store::start(config, &daemon::Supervisor::new()).await.unwrap().shut_down().await;
+        });
+    }
+
+    #[test]
+    fn a_restored_server_uses_the_copies_of_named_files_that_its_machine_lacks() {
+        let folder = tempfile::tempdir().unwrap();
+        let [old, new, backup, lost, kept] =
+            ["old", "new", "backup", "lost", "kept"].map(|name| folder.path().join(name));
+        create_keys_and_store(&old);
+        std::fs::write(&lost, "policy").unwrap();
+        std::fs::write(&kept, "kubelet").unwrap();
+        let settings = format!("audit-policy-file = {lost:?}\nkubelet-config = {kept:?}");
+        std::fs::write(old.join(SETTINGS_FILE), settings).unwrap();
+        run(&["backup", "save"], [&backup, &old]);
+        std::fs::remove_file(&lost).unwrap();
+        run(&["restore"], [&backup, &new]);
+        let restored = config::Settings::read(&new.join(SETTINGS_FILE)).unwrap();
+        let copy = restored.audit_policy_file.unwrap();
+        assert!(copy.starts_with(&new) && !lost.exists(), "{copy:?}");
+        assert_eq!(std::fs::read(copy).unwrap(), b"policy");
+        assert_eq!(restored.kubelet_config, Some(kept));
+    }
+
     #[test]
     fn a_server_that_never_wrote_its_settings_is_restored_as_a_server() {
         let folder = tempfile::tempdir().unwrap();
         let [old, new, backup] = ["old", "new", "backup"].map(|name| folder.path().join(name));
-        std::fs::create_dir(&old).unwrap();
-        crate::pki::Pki::create(&old.join("pki")).unwrap();
-        crate::runtimes::one().unwrap().block_on(async {
-            let config = store::Config::single(old.join("store"));
-            store::start(config, &daemon::Supervisor::new()).await.unwrap().shut_down().await;
-        });
+        create_keys_and_store(&old);
         run(&["backup", "save"], [&backup, &old]);
         run(&["restore"], [&backup, &new]);
         assert!(new.join("store").is_dir());

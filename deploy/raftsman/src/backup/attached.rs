@@ -1,17 +1,17 @@
 //! The files of a data directory that belong to the state: keys, certificates and settings.
 
-use super::SETTINGS_FILE;
+use super::{SETTINGS_FILE, named};
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail};
 use api_storage::EncryptionConfig;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use store::backup::AttachedFile;
 
 /// First line of `settings.toml` if the server has loaded encryption keys, for which it needs no flag. It is a comment, because the file
 /// is also a configuration file, in which earlier releases reject unknown keys.
 pub(crate) const ENCRYPTION_NOTE: &str = "# Backups of this server need its encryption keys.\n";
 /// The folder of keys.
-const PKI: &str = "pki";
+pub(super) const PKI: &str = "pki";
 /// Files in that folder without which a restored server starts with new CAs, or not at all. The keys of CAs may be kept elsewhere.
 const REQUIRED: [&str; 3] = ["ca.crt", "store-ca.crt", "service-account.key"];
 /// Largest file that is included: certificates and keys are far smaller.
@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of files; each server of a cluster has six.
 const FILES_MAX: usize = 10_000;
 
-/// Reads a server's keys, certificates and settings. A store alone has none.
+/// Reads a server's keys, certificates and settings, and the files that these name. A store alone has none.
 pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
     let mut names = Vec::new();
     if data_dir.join(SETTINGS_FILE).is_file() {
@@ -42,13 +42,15 @@ pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
         bail!("{} has {} files, at most {FILES_MAX} are backed up", pki.display(), names.len());
     }
     let encryption = format!("{PKI}/{ENCRYPTION_FILE}");
-    let elsewhere = encryption_file(data_dir)?;
+    let settings = read_settings(data_dir)?;
+    let elsewhere = settings.get("encryption-provider-config").and_then(toml::Value::as_str).map(Path::new);
     names.retain(|name| *name != encryption || elsewhere.is_none());
     let mut files = names.into_iter().map(|name| read(&data_dir.join(&name), name)).collect::<Result<Vec<_>>>()?;
     if let Some(path) = elsewhere {
         // Without its keys, the state in the backup would be useless.
-        files.push(read(&path, encryption)?);
+        files.push(read(path, encryption)?);
     }
+    files.extend(named::collect(&settings));
     Ok(files)
 }
 
@@ -87,18 +89,16 @@ pub(super) async fn collect_async(data_dir: &Path) -> Result<Vec<AttachedFile>> 
     tokio::task::spawn_blocking(move || collect(&data_dir)).await?
 }
 
-/// The file outside of the data directory with the keys that encrypt objects, if there is one.
-fn encryption_file(data_dir: &Path) -> Result<Option<PathBuf>> {
+/// The settings as a table, because another version may have written unknown ones. Empty for a store alone.
+fn read_settings(data_dir: &Path) -> Result<toml::Table> {
     let path = data_dir.join(SETTINGS_FILE);
     if !path.is_file() {
-        return Ok(None);
+        return Ok(toml::Table::new());
     }
-    // Another version may have written other settings, too.
-    let settings: toml::Table = crate::files::read(&path)?.parse().with_context(|| path.display().to_string())?;
-    Ok(settings.get("encryption-provider-config").and_then(toml::Value::as_str).map(PathBuf::from))
+    crate::files::read(&path)?.parse::<toml::Table>().with_context(|| path.display().to_string())
 }
 
-fn read(path: &Path, name: String) -> Result<AttachedFile> {
+pub(super) fn read(path: &Path, name: String) -> Result<AttachedFile> {
     let failed = || format!("cannot read {}", path.display());
     let bytes = std::fs::metadata(path).with_context(failed)?.len();
     if bytes > FILE_BYTES_MAX {

@@ -366,6 +366,14 @@ impl Settings {
         let mut kept = Self { join: None, token: None, ..self.clone() };
         let paths = [
             &mut kept.encryption_provider_config,
+            &mut kept.authentication_config,
+            &mut kept.oidc_ca_file,
+            &mut kept.authentication_token_webhook_config_file,
+            &mut kept.authorization_config,
+            &mut kept.authorization_webhook_config_file,
+            &mut kept.admission_control_config_file,
+            &mut kept.audit_policy_file,
+            &mut kept.scheduler_config,
             &mut kept.kubelet_config,
             &mut kept.image_credential_provider_config,
             &mut kept.image_credential_provider_bin_dir,

@@ -1,7 +1,9 @@
 //! The settings of the backed-up server, adapted to the restored one.
 
+use crate::backup::named::Named;
 use anyhow::{Context, Result};
 use std::path::Path;
+use store::backup::AttachedFile;
 use toml::{Table, Value};
 
 /// Settings that differ between the servers of a cluster, and that a restore cannot adapt.
@@ -28,6 +30,24 @@ impl Settings {
             OF_ONE_MACHINE.into_iter().filter_map(|key| Some(format!("{key} = {}", self.0.get(key)?))).collect();
         (source != name && !found.is_empty())
             .then(|| format!("the backup is from the server {source:?}; check these settings: {}", found.join(", ")))
+    }
+
+    /// Replaces the paths that this machine lacks by those of their restored copies. Returns a warning for each such path.
+    ///
+    /// A path that exists is kept: the operator maintains that file, and it can name others relative to its place.
+    pub(super) fn use_copies(&mut self, data_dir: &Path, files: &[AttachedFile]) -> Result<Vec<String>> {
+        let mut warnings = Vec::new();
+        for named in Named::all(&self.0).into_iter().filter(|named| !named.path.exists()) {
+            let missing = format!("{}: {:?} is missing", named.setting, named.path);
+            if named.has_copy(files) {
+                let copy = std::path::absolute(data_dir.join(named.copy_name()))?.display().to_string();
+                warnings.push(format!("{missing}, so its copy {copy} is used; copy any files that it names yourself"));
+                self.0.insert(named.setting.to_owned(), Value::from(copy));
+            } else {
+                warnings.push(format!("{missing}, and the backup has no copy: put it there before the start"));
+            }
+        }
+        Ok(warnings)
     }
 
     /// The settings with a new data directory, name and cluster.
@@ -76,6 +96,14 @@ mod tests {
         let warning = settings.warning_for("b").unwrap();
         assert!(warning.ends_with("bind-address = \"10.0.0.1\""), "{warning}");
         assert_eq!(Settings::parse(BEFORE.as_bytes()).unwrap().warning_for("b"), None);
+    }
+
+    #[test]
+    fn a_missing_file_of_which_an_older_backup_has_no_copy_is_reported() {
+        let mut settings = Settings::parse(b"audit-policy-file = '/missing/policy'").unwrap();
+        let warnings = settings.use_copies(Path::new("/new"), &[]).unwrap().join("\n");
+        assert!(warnings.contains("/missing/policy") && warnings.contains("no copy"), "{warnings}");
+        assert_eq!(settings.0["audit-policy-file"].as_str(), Some("/missing/policy"));
     }
 
     #[test]
