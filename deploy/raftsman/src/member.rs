@@ -245,8 +245,8 @@ impl Reply {
             (Output::Text, Some(join)) => {
                 println!("run this as root on the new machine within {} min:\n", join.valid_seconds / 60);
                 println!("  RAFTSMAN_TOKEN={} raftsman server --join {}", join.token, join.url);
-                if join.url.contains("//127.") || join.url.contains("//[::1]") {
-                    println!("\nother machines cannot reach this address: start this server with --bind-address");
+                if let Some(advice) = advice_for(&join.url) {
+                    println!("\nother machines cannot reach this address: {advice}");
                 }
             }
             (Output::Text, None) => {
@@ -255,6 +255,17 @@ impl Reply {
             }
         }
         Ok(())
+    }
+}
+
+/// Advice if other machines cannot use a join URL. That is no error, because `member replace` has already removed a server.
+fn advice_for(url: &str) -> Option<&'static str> {
+    if url.contains("//127.") || url.contains("//[::1]") {
+        Some("start this server with --bind-address")
+    } else if url.contains("//0.0.0.0:") || url.contains("//[::]:") {
+        Some("replace it with a name or address in this server's certificate, or use --advertise-address")
+    } else {
+        None
     }
 }
 
@@ -323,6 +334,13 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
 (not started)  2                 learner   no response   https://10.0.0.2:2380
 ";
         assert_eq!(table(&members(overview)), expected);
+    }
+
+    #[test]
+    fn a_join_url_that_other_machines_cannot_use_gets_advice() {
+        for (host, has_advice) in [("0.0.0.0", true), ("[::]", true), ("127.0.0.1", true), ("10.0.0.0", false)] {
+            assert_eq!(advice_for(&format!("https://{host}:2390")).is_some(), has_advice, "{host}");
+        }
     }
 
     async fn promote(data_dir: &Path, member: &str) -> Result<(), String> {

@@ -122,12 +122,6 @@ impl Admission {
             );
         }
         self.check_own_urls()?;
-        ensure!(
-            !self.settings.join_address.ip().is_unspecified(),
-            "a new server cannot reach this one at {}: start it with --advertise-address, or run `raftsman member add` on \
-             another server",
-            self.settings.join_address
-        );
         let ca = CertificateDer::from_pem_slice(self.pki.signer("ca")?.certificate.as_bytes())?;
         let token = Token { secret: rand::random(), ca_hash: hash(&ca) };
         let mut invitations = self.invitations.lock().await;

@@ -156,8 +156,7 @@ async fn a_learner_that_got_an_unusable_address_gets_the_present_one_when_it_joi
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_an_address_for_others_creates_no_token() {
-    let only_for_peers = "bind-address = '0.0.0.0'\ninitial-cluster = 'default=https://127.0.0.1:1'";
-    for rest in ["bind-address = '0.0.0.0'", "listen-peer-urls = 'https://[::]:1'", only_for_peers] {
+    for rest in ["bind-address = '0.0.0.0'", "listen-peer-urls = 'https://[::]:1'"] {
         let folder = tempfile::tempdir().unwrap();
         let (admission, member, _supervisor) = admission_with(&folder.path().join("a"), rest).await;
         let error = admission.invite(Duration::from_secs(600)).await.unwrap_err();
