@@ -79,9 +79,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         attached::write(staging.path(), file)?;
     }
     let mut warnings = Vec::new();
-    if let Some(mut settings) = settings {
+    if let Some(settings) = settings {
         warnings.extend(settings.warning_for(&name));
-        warnings.extend(settings.use_copies(&arguments.data_dir, &files)?);
+        warnings.extend(settings.missing_paths(&arguments.data_dir, &files));
         let text = settings.adapted(&arguments.data_dir, &name, initial_cluster)?;
         crate::files::write_private(&staging.path().join(SETTINGS_FILE), text.as_bytes())?;
     }
@@ -136,23 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_server_uses_the_copies_of_named_files_that_its_machine_lacks() {
+    fn a_restore_provides_copies_of_named_files_but_keeps_their_paths() {
         let folder = tempfile::tempdir().unwrap();
-        let [old, new, backup, lost, kept] =
-            ["old", "new", "backup", "lost", "kept"].map(|name| folder.path().join(name));
+        let [old, new, backup, lost] = ["old", "new", "backup", "lost"].map(|name| folder.path().join(name));
         create_keys_and_store(&old);
         std::fs::write(&lost, "policy").unwrap();
-        std::fs::write(&kept, "kubelet").unwrap();
-        let settings = format!("audit-policy-file = {lost:?}\nkubelet-config = {kept:?}");
-        std::fs::write(old.join(SETTINGS_FILE), settings).unwrap();
+        std::fs::write(old.join(SETTINGS_FILE), format!("audit-policy-file = {lost:?}")).unwrap();
         run(&["backup", "save"], [&backup, &old]);
         std::fs::remove_file(&lost).unwrap();
         run(&["restore"], [&backup, &new]);
-        let restored = config::Settings::read(&new.join(SETTINGS_FILE)).unwrap();
-        let copy = restored.audit_policy_file.unwrap();
-        assert!(copy.starts_with(&new) && !lost.exists(), "{copy:?}");
-        assert_eq!(std::fs::read(copy).unwrap(), b"policy");
-        assert_eq!(restored.kubelet_config, Some(kept));
+        assert_eq!(crate::files::read_private(&new.join("pki/audit-policy-file")).unwrap(), "policy");
+        assert!(!lost.exists(), "a restore writes only to its data directory");
+        assert_eq!(config::Settings::read(&new.join(SETTINGS_FILE)).unwrap().audit_policy_file, Some(lost));
     }
 
     #[test]

@@ -32,22 +32,19 @@ impl Settings {
             .then(|| format!("the backup is from the server {source:?}; check these settings: {}", found.join(", ")))
     }
 
-    /// Replaces the paths that this machine lacks by those of their restored copies. Returns a warning for each such path.
+    /// A warning for each named path that this machine lacks.
     ///
-    /// A path that exists is kept: the operator maintains that file, and it can name others relative to its place.
-    pub(super) fn use_copies(&mut self, data_dir: &Path, files: &[AttachedFile]) -> Result<Vec<String>> {
-        let mut warnings = Vec::new();
-        for named in Named::all(&self.0).into_iter().filter(|named| !named.path.exists()) {
-            let missing = format!("{}: {:?} is missing", named.setting, named.path);
-            if named.has_copy(files) {
-                let copy = std::path::absolute(data_dir.join(named.copy_name()))?.display().to_string();
-                warnings.push(format!("{missing}, so its copy {copy} is used; copy any files that it names yourself"));
-                self.0.insert(named.setting.to_owned(), Value::from(copy));
-            } else {
-                warnings.push(format!("{missing}, and the backup has no copy: put it there before the start"));
-            }
-        }
-        Ok(warnings)
+    /// The settings keep the path. A relative name in the copy, such as `ca.crt` in a webhook's kubeconfig, would select a file of the
+    /// cluster in `pki`. The restore does not write to the path either, because a crafted backup could name any.
+    pub(super) fn missing_paths(&self, data_dir: &Path, files: &[AttachedFile]) -> Vec<String> {
+        let warning = |named: Named| {
+            let remedy = match named.has_copy(files) {
+                true => format!("copy {} there before the start", data_dir.join(named.copy_name()).display()),
+                false => "put it there before the start; the backup has no copy".to_owned(),
+            };
+            format!("{} = {:?} is missing: {remedy}", named.setting, named.path)
+        };
+        Named::all(&self.0).into_iter().filter(|named| !named.path.exists()).map(warning).collect()
     }
 
     /// The settings with a new data directory, name and cluster.
@@ -99,11 +96,15 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_of_which_an_older_backup_has_no_copy_is_reported() {
-        let mut settings = Settings::parse(b"audit-policy-file = '/missing/policy'").unwrap();
-        let warnings = settings.use_copies(Path::new("/new"), &[]).unwrap().join("\n");
-        assert!(warnings.contains("/missing/policy") && warnings.contains("no copy"), "{warnings}");
-        assert_eq!(settings.0["audit-policy-file"].as_str(), Some("/missing/policy"));
+    fn named_paths_that_the_machine_lacks_are_reported_with_their_copies() {
+        let text = "audit-policy-file = '/missing/a'\nkubelet-config = '/missing/b'\nscheduler-config = '/'";
+        let files = [AttachedFile { name: "pki/audit-policy-file".to_owned(), content: Vec::new() }];
+        let warnings = Settings::parse(text.as_bytes()).unwrap().missing_paths(Path::new("/new"), &files);
+        let expected = [
+            r#"audit-policy-file = "/missing/a" is missing: copy /new/pki/audit-policy-file there before the start"#,
+            r#"kubelet-config = "/missing/b" is missing: put it there before the start; the backup has no copy"#,
+        ];
+        assert_eq!(warnings, expected);
     }
 
     #[test]
