@@ -64,7 +64,7 @@ impl Controller {
             }
         });
         let own = Arc::clone(&controller);
-        context.informers.volumes.on_change(move |delta| own.volume_changed(delta.object()));
+        context.informers.volumes.on_change(move |delta| own.volume_changed(delta));
         let own = Arc::clone(&controller);
         context.informers.storage_classes.on_change(move |_| own.retry_claims(""));
         let own = Arc::clone(&controller);
@@ -77,21 +77,24 @@ impl Controller {
         controller
     }
 
-    fn volume_changed(&self, volume: &PersistentVolume) {
-        self.queue.add(Key::of(volume));
-        match claim_of(volume) {
-            Some(claim) => self
-                .queue
-                .add(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default())),
-            None => self.retry_claims(name(&volume.metadata)),
+    fn volume_changed(&self, delta: &Delta<PersistentVolume>) {
+        for claim in delta.states().into_iter().flatten().filter_map(claim_of) {
+            self.queue
+                .add(Key::new(claim.namespace.clone().unwrap_or_default(), claim.name.clone().unwrap_or_default()));
         }
+        let volume: &PersistentVolume = delta.object();
+        if claim_of(volume).is_none() {
+            self.retry_claims(name(&volume.metadata));
+        }
+        // Queued last, so that a claim which names the volume gets it before it becomes available to all others.
+        self.queue.add(Key::of(volume));
     }
 
-    /// Queues the claims that wait for any volume, or for the one with this name.
+    /// Queues the claims that wait for any volume, and those that name this one, also if they are bound or lost.
     fn retry_claims(&self, volume: &str) {
         for claim in self.context.informers.claims.index().list() {
             let wanted = volumes::volume_name(&claim);
-            if !volumes::is_bound(&claim) && (wanted.is_empty() || wanted == volume) {
+            if wanted.is_empty() || wanted == volume {
                 self.queue.add(Key::of(claim.as_ref()));
             }
         }

@@ -184,6 +184,33 @@ async fn a_claim_is_lost_only_if_the_server_has_no_volume_either() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bound_claim_follows_a_volume_that_is_created_again_or_given_to_another_claim() {
+    let bound = claim(json!({"pv.kubernetes.io/bind-completed": "yes"}), json!({"volumeName": "disk"}));
+    let server = Server::with([(CLAIM, bound)]);
+    let context = testing::context(&server.client());
+    let show_claim = || context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+    let show_volume = || context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
+    let settled_phase = async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        server.get(CLAIM).unwrap()["status"]["phase"].clone()
+    };
+    controller::start(&context);
+    show_claim();
+    assert_eq!(settled_phase().await, "Lost");
+    show_claim();
+    assert_eq!(settled_phase().await, "Lost");
+    for (changes, expected) in [(json!({}), "Bound"), (reference("other", "o"), "Lost")] {
+        server.put(VOLUME, volume(json!({}), changes));
+        show_volume();
+        assert_eq!(settled_phase().await, expected);
+        show_volume();
+        show_claim();
+        assert_eq!(settled_phase().await, expected);
+    }
+    context.supervisor.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_claim_does_not_wait_for_a_deleted_node() {
     let selected = claim(json!({"volume.kubernetes.io/selected-node": "n1"}), json!({}));
     let server = Server::with([(CLAIM, selected)]);
