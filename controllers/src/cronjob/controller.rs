@@ -118,7 +118,11 @@ impl Controller {
         let mut missing = HashSet::new();
         for reference in cron_job.status.iter().flat_map(|status| status.active.iter().flatten()) {
             let (Some(name), Some(uid)) = (&reference.name, &reference.uid) else { continue };
-            if !known.contains(uid.as_str()) && api.get_metadata_opt(&escape(name)).await?.is_none() {
+            if known.contains(uid.as_str()) {
+                continue;
+            }
+            let live = api.get_metadata_opt(&escape(name)).await?;
+            if live.is_none_or(|job| job.metadata.uid.as_ref() != Some(uid)) {
                 missing.insert(uid.clone());
             }
         }

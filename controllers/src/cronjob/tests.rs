@@ -223,3 +223,16 @@ async fn an_old_job_that_cannot_be_deleted_does_not_stop_the_schedule() {
     );
     assert_eq!(next.unwrap(), Next::After(Duration::from_millis(59 * 60_000 + 100)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn another_job_with_the_name_of_an_active_one_does_not_stop_the_schedule() {
+    for policy in ["Replace", "Forbid"] {
+        let server = Server::with([(CRON_JOB, cron_job(&json!({"concurrencyPolicy": policy}), "10:00", &["old"]))]);
+        server.put(&format!("{JOBS}/old"), json!({"metadata": {"name": "old", "namespace": "a", "uid": "other"}}));
+        let context = testing::context(&server.client());
+        context.informers.cron_jobs.apply(testing::typed(server.get(CRON_JOB).unwrap()));
+        let now = "2026-01-01T11:01:00Z".parse().unwrap();
+        Controller::new(&context).reconcile(Key::new("a", "c"), now).await.unwrap();
+        assert_eq!(server.writes(), [format!("POST {JOBS}"), format!("PUT {CRON_JOB}/status")], "{policy}");
+    }
+}
