@@ -188,6 +188,8 @@ fn schedule_next(observed: &Observed<'_>, plan: &mut Plan) {
         Some("Replace") => plan.replace = active,
         _ => {}
     }
+    // An earlier leader may have created this Job without writing the status. Only its name then prevents a second run.
+    plan.surplus.retain(|job| name(&job.metadata) != job_name);
     plan.start = Some(Start { time: due.time, job: new_job(observed, job_name, due.time) });
 }
 

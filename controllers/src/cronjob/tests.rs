@@ -134,6 +134,13 @@ fn the_oldest_finished_jobs_above_the_limits_are_deleted() {
 }
 
 #[test]
+fn a_finished_job_is_kept_until_the_status_records_its_run() {
+    let (spec, jobs) = (json!({"successfulJobsHistoryLimit": 0}), ["c-29454420 11 Complete"]);
+    check(spec.clone(), &[], &jobs, "11:01", "start 11:00; wait 59m");
+    assert_eq!(describe(&run(&cron_job(&spec, "11:00", &[]), &jobs, "11:01")), "delete c-29454420; wait 59m");
+}
+
+#[test]
 fn a_job_that_a_user_created_is_reported() {
     let plan = run(&cron_job(&json!({}), "10:00", &[]), &["manual 10"], "10:30");
     let note = &plan.events[0];
