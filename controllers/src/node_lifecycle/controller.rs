@@ -1,6 +1,6 @@
 //! Watches nodes and their Leases, writes conditions and taints, and evicts pods.
 
-use super::plan::{self, Eviction};
+use super::plan::{self, Eviction, Planned};
 use super::zones::Zones;
 use crate::objects::{charge_comparison, is_terminating, name, uid};
 use crate::{Context, pods};
@@ -72,8 +72,8 @@ pub fn start(context: &Context) {
     });
 }
 
-/// Uids of pods with the times of their entry.
-type PodsByNode = Mutex<HashMap<String, HashMap<String, Timestamp>>>;
+/// Entries by the name of a node and the uid of a pod.
+type PodsByNode<T> = Mutex<HashMap<String, HashMap<String, T>>>;
 
 struct Controller {
     client: Client,
@@ -85,9 +85,9 @@ struct Controller {
     /// Nodes without heartbeats whose pods were all marked as not ready.
     marked: Mutex<HashSet<String>>,
     /// Uids of the pods whose eviction was reported, by node, until they are gone.
-    evicted: PodsByNode,
+    evicted: PodsByNode<Timestamp>,
     /// Uids of the pods that will be evicted later, by node.
-    planned: PodsByNode,
+    planned: PodsByNode<Planned>,
     zones: Mutex<Zones>,
 }
 
@@ -151,31 +151,24 @@ impl Controller {
     async fn evict(&self, node: &Node, now: Timestamp) -> Result<Option<Duration>, kube::Error> {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let own = name(&node.metadata);
-        let is_known = |pods: &PodsByNode| pods.lock().contains_key(own);
         // Most nodes have no `NoExecute` taint, and nothing to cancel.
         if !taints.iter().any(|taint| taint.effect == "NoExecute")
-            && !is_known(&self.evicted)
-            && !is_known(&self.planned)
+            && !self.evicted.lock().contains_key(own)
+            && !self.planned.lock().contains_key(own)
         {
             return Ok(None);
         }
         let pods = self.pods_on(own);
         let uids: HashSet<&str> = pods.iter().map(|pod| uid(&pod.metadata)).collect();
-        for known in [&self.evicted, &self.planned] {
-            let mut known = known.lock();
-            if let Some(pods) = known.get_mut(own) {
-                pods.retain(|uid, _| uids.contains(uid.as_str()));
-                if pods.is_empty() {
-                    known.remove(own);
-                }
-            }
-        }
+        retain_pods(&self.evicted, own, &uids);
+        retain_pods(&self.planned, own, &uids);
         let (mut next, mut outcome) = (None, Ok(()));
         for pod in pods {
             charge_comparison(pod.spec.as_ref().and_then(|spec| spec.tolerations.as_ref()).map_or(0, Vec::len)).await;
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let seen = self.planned.lock().get(own).and_then(|planned| planned.get(uid(&pod.metadata)).copied());
-            match plan::eviction(&pod, taints, seen.unwrap_or(now), now) {
+            let planned = self.planned.lock().get(own).and_then(|planned| planned.get(uid(&pod.metadata)).copied());
+            let planned = planned.unwrap_or(Planned { seen: now, due_seconds: i64::MAX });
+            match planned.eviction(&pod, taints, now) {
                 Eviction::Never => {
                     if self.cancel_eviction(node, &pod) && !is_terminating(&pod.metadata) {
                         let message = format!("Cancelling deletion of Pod {namespace}/{}", name(&pod.metadata));
@@ -185,8 +178,9 @@ impl Controller {
                 }
                 Eviction::In(0) => {}
                 Eviction::In(seconds) => {
-                    let own = uid(&pod.metadata).to_owned();
-                    self.planned.lock().entry(name(&node.metadata).to_owned()).or_default().entry(own).or_insert(now);
+                    let planned = Planned { due_seconds: now.as_second().saturating_add(seconds), ..planned };
+                    let pod_uid = uid(&pod.metadata).to_owned();
+                    self.planned.lock().entry(own.to_owned()).or_default().insert(pod_uid, planned);
                     let due = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
                     next = Some(next.map_or(due, |next: Duration| next.min(due)));
                     continue;
@@ -245,11 +239,55 @@ impl Controller {
     }
 }
 
+/// Removes the entries of a node except those of these pods.
+fn retain_pods<T>(known: &PodsByNode<T>, node: &str, uids: &HashSet<&str>) {
+    let mut known = known.lock();
+    if let Some(pods) = known.get_mut(node) {
+        pods.retain(|uid, _| uids.contains(uid.as_str()));
+        if pods.is_empty() {
+            known.remove(node);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{self, typed};
     use api_client::testing::Server;
+
+    fn controller_with(context: Context) -> Controller {
+        Controller {
+            client: context.client.clone(),
+            recorder: context.recorder.clone(),
+            evictions: context.recorder.clone(),
+            context,
+            heartbeats: Mutex::default(),
+            marked: Mutex::default(),
+            evicted: Mutex::default(),
+            planned: Mutex::default(),
+            zones: Mutex::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_alternates_between_not_ready_and_unreachable_loses_its_pods() {
+        let path = "/api/v1/namespaces/a/pods/p";
+        let spec = json!({"nodeName": "n", "tolerations": [{"operator": "Exists", "tolerationSeconds": 300}]});
+        let server = Server::with([(path, json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec}))]);
+        let context = testing::context(&server.client());
+        context.informers.pods.apply(typed(server.get(path).unwrap()));
+        let controller = controller_with(context);
+        for (second, key, left) in
+            [(1000, plan::NOT_READY, Some(300)), (1200, plan::UNREACHABLE, Some(100)), (1300, plan::NOT_READY, None)]
+        {
+            let now = Timestamp::from_second(second).unwrap();
+            let taint = json!({"key": key, "effect": "NoExecute", "timeAdded": Time(now)});
+            let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}}));
+            assert_eq!(controller.evict(&node, now).await.unwrap(), left.map(Duration::from_secs));
+        }
+        assert_eq!(server.get(path), None);
+    }
 
     #[tokio::test]
     async fn other_tasks_run_between_pods_with_many_tolerations() {
@@ -260,17 +298,7 @@ mod tests {
             let spec = json!({"nodeName": "n", "tolerations": tolerations});
             context.informers.pods.apply(typed(json!({"metadata": metadata, "spec": spec})));
         }
-        let controller = Controller {
-            client: context.client.clone(),
-            recorder: context.recorder.clone(),
-            evictions: context.recorder.clone(),
-            context,
-            heartbeats: Mutex::default(),
-            marked: Mutex::default(),
-            evicted: Mutex::default(),
-            planned: Mutex::default(),
-            zones: Mutex::default(),
-        };
+        let controller = controller_with(context);
         let node: Node =
             typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [{"key": "x", "effect": "NoExecute"}]}}));
         let (mut work, mut polls) = (Box::pin(controller.evict(&node, Timestamp::now())), 0);

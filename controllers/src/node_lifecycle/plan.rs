@@ -168,6 +168,30 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
     soonest.map_or(Eviction::Never, Eviction::In)
 }
 
+/// The result of the earlier checks of a pod that will be evicted later.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Planned {
+    /// Time of the first check.
+    pub seen: Timestamp,
+    /// Time of the eviction, in seconds since the epoch.
+    pub due_seconds: i64,
+}
+
+impl Planned {
+    /// As [`eviction`], but the eviction is not postponed while the node is not ready. Otherwise a node that alternates between
+    /// the taints [`NOT_READY`] and [`UNREACHABLE`] would keep its pods for ever, because each new taint has a new time.
+    pub(super) fn eviction(self, pod: &Pod, taints: &[Taint], now: Timestamp) -> Eviction {
+        let is_about_ready =
+            |taint: &Taint| taint.effect == "NoExecute" && (taint.key == NOT_READY || taint.key == UNREACHABLE);
+        match eviction(pod, taints, self.seen, now) {
+            Eviction::In(seconds) if taints.iter().any(is_about_ready) => {
+                Eviction::In(seconds.min(self.due_seconds.saturating_sub(now.as_second()).max(0)))
+            }
+            other => other,
+        }
+    }
+}
+
 /// Time since which a pod is on its node.
 fn bound_at(pod: &Pod) -> Timestamp {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
