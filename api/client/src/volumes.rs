@@ -219,7 +219,8 @@ pub fn best_match<'a>(
             && has_same_mode(volume, claim)
             && has_same_attributes(volume, claim)
     };
-    if let Some(reserved) = volumes.iter().filter(is_usable).find(|volume| belongs_to(volume, claim)) {
+    let is_reserved = |volume: &&Arc<PersistentVolume>| belongs_to(volume, claim) && has_access_modes(volume, claim);
+    if let Some(reserved) = volumes.iter().filter(is_usable).find(is_reserved) {
         return Some(reserved).filter(|volume| fits(volume));
     }
     let selector = claim.spec.as_ref().and_then(|spec| spec.selector.as_ref());
@@ -256,7 +257,9 @@ fn access_modes(volume: &PersistentVolume) -> &[String] {
 
 fn has_access_modes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let wanted = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
-    wanted.iter().all(|mode| access_modes(volume).contains(mode))
+    // A claim can repeat its modes thousands of times, and an external provisioner can copy them to the volume.
+    let mut seen = BTreeSet::new();
+    wanted.iter().filter(|&mode| seen.insert(mode)).all(|mode| access_modes(volume).contains(mode))
 }
 
 fn has_same_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
@@ -349,6 +352,22 @@ mod tests {
         assert_eq!(found(&volumes, false).as_deref(), Some("mine"));
         assert_eq!(found(&volumes[..1], true), None);
         assert_eq!(found(&[volume("earlier", "9Gi", reserved("other"))], false), None);
+    }
+
+    #[test]
+    fn a_reserved_volume_needs_the_access_modes_of_its_claim() {
+        let reserved = json!({"accessModes": ["ReadOnlyMany"], "claimRef": {"namespace": "a", "name": "data"}});
+        let volumes = [volume("reserved", "5Gi", reserved), volume("free", "5Gi", json!({}))];
+        assert_eq!(best_match(&claim(json!({})), &volumes, None, false), Some(&volumes[1]));
+        assert_eq!(best_match(&claim(json!({})), &volumes, None, true), None);
+    }
+
+    /// Takes minutes if each repetition is compared with all modes of the volume.
+    #[test]
+    fn repeated_access_modes_are_compared_in_linear_time() {
+        let modes = ["ReadWriteOnce", "ReadWriteMany"].map(|mode| vec![mode; 100_000]).concat();
+        let changes = json!({"accessModes": modes});
+        assert!(has_access_modes(&volume("v", "5Gi", changes.clone()), &claim(changes)));
     }
 
     #[test]
