@@ -186,7 +186,6 @@ impl Controller {
                     continue;
                 }
             }
-            self.cancel_eviction(node, &pod);
             let pod_uid = uid(&pod.metadata).to_owned();
             if self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().insert(pod_uid, now).is_some() {
                 continue;
@@ -194,9 +193,11 @@ impl Controller {
             let message = format!("Marking for deletion Pod {namespace}/{}", name(&pod.metadata));
             self.evictions.event(pod.as_ref(), Level::Normal, "TaintManagerEviction", message);
             if let Err(error) = self.mark_and_delete(&pod, now).await {
-                // The next attempt posts the event again.
+                // The eviction stays planned, so the toleration does not start again. The next attempt posts the event again.
                 self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().remove(uid(&pod.metadata));
                 outcome = Err(error);
+            } else {
+                self.cancel_eviction(node, &pod);
             }
         }
         outcome.map(|()| next)
@@ -256,6 +257,8 @@ mod tests {
     use crate::testing::{self, typed};
     use api_client::testing::Server;
 
+    const POD: &str = "/api/v1/namespaces/a/pods/p";
+
     fn controller_with(context: Context) -> Controller {
         Controller {
             client: context.client.clone(),
@@ -270,14 +273,18 @@ mod tests {
         }
     }
 
+    /// A server with a pod on the node `n` that tolerates all taints for 300 s, and a controller that knows the pod.
+    fn with_tolerating_pod() -> (Server, Controller) {
+        let spec = json!({"nodeName": "n", "tolerations": [{"operator": "Exists", "tolerationSeconds": 300}]});
+        let server = Server::with([(POD, json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec}))]);
+        let context = testing::context(&server.client());
+        context.informers.pods.apply(typed(server.get(POD).unwrap()));
+        (server, controller_with(context))
+    }
+
     #[tokio::test]
     async fn a_node_that_alternates_between_not_ready_and_unreachable_loses_its_pods() {
-        let path = "/api/v1/namespaces/a/pods/p";
-        let spec = json!({"nodeName": "n", "tolerations": [{"operator": "Exists", "tolerationSeconds": 300}]});
-        let server = Server::with([(path, json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec}))]);
-        let context = testing::context(&server.client());
-        context.informers.pods.apply(typed(server.get(path).unwrap()));
-        let controller = controller_with(context);
+        let (server, controller) = with_tolerating_pod();
         for (second, key, left) in
             [(1000, plan::NOT_READY, Some(300)), (1200, plan::UNREACHABLE, Some(100)), (1300, plan::NOT_READY, None)]
         {
@@ -286,7 +293,20 @@ mod tests {
             let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}}));
             assert_eq!(controller.evict(&node, now).await.unwrap(), left.map(Duration::from_secs));
         }
-        assert_eq!(server.get(path), None);
+        assert_eq!(server.get(POD), None);
+    }
+
+    #[tokio::test]
+    async fn a_failed_eviction_does_not_start_the_toleration_again() {
+        let (server, controller) = with_tolerating_pod();
+        let node: Node =
+            typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [{"key": "x", "effect": "NoExecute"}]}}));
+        for (second, failure) in [(1000, None), (1300, Some(500)), (1301, None)] {
+            server.fail_requests(failure);
+            let outcome = controller.evict(&node, Timestamp::from_second(second).unwrap()).await;
+            assert_eq!(outcome.is_err(), failure.is_some(), "{second}");
+        }
+        assert_eq!(server.get(POD), None);
     }
 
     #[tokio::test]
