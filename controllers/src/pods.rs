@@ -1,10 +1,11 @@
 //! Creates and deletes the pods of a workload, with events about it.
 
 use crate::objects::{
-    controller_reference, delete_exactly, error_message, ignore_gone_or_changed, is_namespace_terminating, name, uid,
+    controller_reference, delete_exactly, error_message, ignore_gone_or_changed, is_namespace_terminating, name,
+    next_available_seconds, uid,
 };
 use api_client::events::Level;
-use api_client::{Informer, Key, Recorder, Writes};
+use api_client::{Informer, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -15,6 +16,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Pods created or deleted in one reconciliation (kube-controller-manager: `BurstReplicas`).
 pub(crate) const BURST_PODS_MAX: usize = 500;
@@ -154,6 +156,20 @@ impl Pods {
             }
         }
         outcome
+    }
+}
+
+/// Queues an owner for the time when its next ready pod becomes available, which no watch reports. This does not depend on the
+/// result of the reconciliation: the retry after an error, such as an exceeded quota, can be many minutes later.
+pub(crate) fn queue_when_available(
+    queue: &Queue<Key>,
+    key: &Key,
+    pods: &[Arc<Pod>],
+    min_ready_seconds: Option<i32>,
+    now: Timestamp,
+) {
+    if let Some(seconds) = next_available_seconds(pods, min_ready_seconds.unwrap_or(0), now) {
+        queue.add_after(key.clone(), Duration::from_secs(seconds));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{Context, Informers, Options};
 use api_client::testing::Server;
-use api_client::{Cached, Informer, Recorder};
+use api_client::{Cached, Informer, Key, Queue, Recorder};
 use daemon::Supervisor;
 use kube::api::WatchParams;
 use kube::{Api, Client, Resource};
@@ -65,6 +65,20 @@ pub(crate) async fn posted_events(server: &Server) -> Vec<String> {
     }
     events.sort();
     events
+}
+
+/// Status of a pod that has just become ready.
+pub(crate) fn just_ready() -> serde_json::Value {
+    let ready = serde_json::json!({"type": "Ready", "status": "True", "lastTransitionTime": jiff::Timestamp::now().to_string()});
+    serde_json::json!({"phase": "Running", "conditions": [ready]})
+}
+
+/// True if a key is due within ten minutes of the paused clock. Keys that are due at once are dropped.
+pub(crate) async fn has_delayed_key(queue: &Queue<Key>) -> bool {
+    while let Ok(key) = tokio::time::timeout(Duration::from_secs(1), queue.next()).await {
+        queue.done(&key);
+    }
+    tokio::time::timeout(Duration::from_secs(600), queue.next()).await.is_ok()
 }
 
 /// Creates a client that calls `before` with method and path before it sends a request.

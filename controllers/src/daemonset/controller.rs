@@ -4,7 +4,7 @@ use super::fit::{HASH, fit, template_for};
 use super::plan::{self, Observed, Plan};
 use crate::history::{self, History, Source};
 use crate::objects::{controller_of, is_terminating, name, uid};
-use crate::pods::{Pods, from_template};
+use crate::pods::{Pods, from_template, queue_when_available};
 use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
@@ -149,22 +149,17 @@ impl Controller {
         let hash = history.current.metadata.labels.as_ref().and_then(|labels| labels.get(HASH)).cloned();
         let hash = hash.unwrap_or_default();
         let observed = Observed { set: &set, nodes: &nodes, pods: &pods, hash: &hash, now: Timestamp::now() };
+        queue_when_available(&self.queue, &key, &pods, spec.min_ready_seconds, observed.now);
         let mut outcome = Ok(None);
         if is_current {
             outcome = self.carry_out(&observed, &key, plan::plan(&observed)).await;
         }
-        let status = plan::status(&observed, is_current);
-        let becomes_available = (status.number_ready != status.number_available.unwrap_or(0))
-            .then(|| u64::try_from(spec.min_ready_seconds.unwrap_or(0)).ok())
-            .flatten()
-            .filter(|seconds| *seconds > 0)
-            .map(Duration::from_secs);
-        self.update_status(&set, &sets, status).await?;
+        self.update_status(&set, &sets, plan::status(&observed, is_current)).await?;
         let ended = outcome?;
         let in_use: HashSet<&str> =
             pods.iter().filter_map(|pod| pod.metadata.labels.as_ref()?.get(HASH)).map(String::as_str).collect();
         history::clean_up(&history, spec.revision_history_limit, &in_use, &revisions).await?;
-        Ok(wait([retry, ended, becomes_available].into_iter().flatten().min()))
+        Ok(wait(retry.into_iter().chain(ended).min()))
     }
 
     /// Finds or creates the revision of the current template. `None` if another template has the same hash; the set's number of

@@ -233,3 +233,28 @@ async fn a_worker_queues_the_sets_after_a_change_of_a_node() {
     assert!(controller.queue.is_empty());
     assert_eq!(controller.queue.next().await.name, "agent");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_set_is_queued_for_the_time_when_the_pod_of_a_surge_becomes_available() {
+    let path = "/apis/apps/v1/namespaces/a/daemonsets/agent";
+    let mut set = set(rolling(json!(0), json!(1)));
+    set.spec.min_ready_seconds = Some(600);
+    let server = Server::with([(path, json!(set))]);
+    let context = testing::context(&server.client());
+    context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+    context.informers.nodes.apply(Node::clone(&node("n1", "")));
+    let hash = crate::deployment::template::hash(&set.spec.template, 0);
+    let mut long_ready = testing::just_ready();
+    long_ready["conditions"][0]["lastTransitionTime"] = json!("2020-01-01T00:00:00Z");
+    for (name, hash, status) in [("p1", "old", long_ready), ("p2", hash.as_str(), testing::just_ready())] {
+        let owner = json!({"kind": "DaemonSet", "name": "agent", "uid": "u", "controller": true});
+        let labels = json!({"app": "agent", "controller-revision-hash": hash});
+        let metadata = json!({"name": name, "namespace": "a", "labels": labels, "ownerReferences": [owner]});
+        let spec = json!({"nodeName": "n1", "containers": []});
+        context.informers.pods.apply(testing::typed(json!({"metadata": metadata, "spec": spec, "status": status})));
+    }
+    let controller = Controller::new(&context);
+    controller.reconcile(api_client::Key::new("a", "agent")).await.unwrap();
+    assert_eq!(server.get(path).unwrap()["status"]["numberAvailable"], 1);
+    assert!(testing::has_delayed_key(&controller.queue).await);
+}

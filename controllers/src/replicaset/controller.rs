@@ -2,10 +2,8 @@
 
 use super::kind::Kind;
 use super::plan::{self, Action};
-use crate::objects::{
-    Labels, controller_of, error_message, is_active, is_terminating, name, next_available_seconds, selected, uid,
-};
-use crate::pods::{Pods, from_template};
+use crate::objects::{Labels, controller_of, error_message, is_active, is_terminating, name, selected, uid};
+use crate::pods::{Pods, from_template, queue_when_available};
 use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::selector::{has_all, matches_labels, selector_size};
@@ -125,6 +123,7 @@ impl<K: Kind> Controller<K> {
         let (owner, set) = (object.as_ref(), object.as_set());
         let pods = self.claim(owner, &set, &key).await?;
         let now = Timestamp::now();
+        queue_when_available(&self.queue, &key, &pods, set.spec.min_ready_seconds, now);
         let mut failure = None;
         let mut outcome = Ok(());
         if is_current && !is_terminating(&set.metadata) {
@@ -146,9 +145,7 @@ impl<K: Kind> Controller<K> {
         let status = ReplicaSetStatus { fully_labeled_replicas, ..plan::status(&set, &pods, failure, now) };
         self.update_status(owner, status).await?;
         outcome?;
-        let min_ready_seconds = set.spec.min_ready_seconds.unwrap_or(0);
-        let available = next_available_seconds(&pods, min_ready_seconds, now).map(Duration::from_secs);
-        Ok(available.into_iter().chain(retry).min().map_or(Next::Wait, Next::After))
+        Ok(retry.map_or(Next::Wait, Next::After))
     }
 
     async fn claim(&self, owner: &K, set: &ReplicaSet, key: &Key) -> Result<Vec<Arc<Pod>>, kube::Error> {

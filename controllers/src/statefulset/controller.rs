@@ -4,10 +4,8 @@ use super::claims::{Claims, Failure};
 use super::identity;
 use super::plan::{self, Observed, Plan, Step};
 use crate::history::{self, History, Source};
-use crate::objects::{
-    controller_of, ignore_gone_or_changed, is_namespace_terminating, is_terminating, name, next_available_seconds, uid,
-};
-use crate::pods::pods_at_a_time;
+use crate::objects::{controller_of, ignore_gone_or_changed, is_namespace_terminating, is_terminating, name, uid};
+use crate::pods::{pods_at_a_time, queue_when_available};
 use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
@@ -50,7 +48,7 @@ pub(super) struct Controller {
     claims: Claims,
     pod_writes: Writes<Pod>,
     set_writes: Writes<StatefulSet>,
-    queue: Queue<Key>,
+    pub(super) queue: Queue<Key>,
     sets: Arc<Search<StatefulSet>>,
 }
 
@@ -142,15 +140,14 @@ impl Controller {
             update: name(&history.current.metadata),
             now: Timestamp::now(),
         };
+        queue_when_available(&self.queue, &key, &pods, set.spec.min_ready_seconds, observed.now);
         let plan = plan::plan(&observed);
         let outdated = plan.outdated;
         let outcome = self.carry_out(&observed, &key, plan).await;
         let status = plan::status(&observed, if outcome.is_ok() { outdated } else { 0 });
         self.update_status(&set, &key, &sets, status).await?;
         clean_up(&set, &history, &observed, &revisions).await?;
-        outcome?;
-        let available = next_available_seconds(&pods, set.spec.min_ready_seconds.unwrap_or(0), observed.now);
-        Ok(available.map_or(Next::Wait, |seconds| Next::After(Duration::from_secs(seconds))))
+        outcome.map(|()| Next::Wait)
     }
 
     /// Updates the status of a set that is being deleted. The garbage collector may already have deleted its revisions, so their

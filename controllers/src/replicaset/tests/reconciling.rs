@@ -251,3 +251,20 @@ async fn status_after_yielding(set: Value) -> Value {
     assert!(polls > 20, "{polls}");
     server.get(SET).unwrap()["status"].clone()
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_set_with_a_rejected_pod_is_queued_when_another_becomes_available() {
+    let mut set = set("s", 2);
+    set["spec"]["minReadySeconds"] = json!(600);
+    let server = Server::with([(SET, set)]);
+    let failing = server.clone();
+    let client = testing::client_with(&server, move |_, path| failing.fail_requests((path == PODS).then_some(403)));
+    let context = testing::context(&client);
+    context.informers.replica_sets.apply(testing::typed(server.get(SET).unwrap()));
+    let mut ready = pod("ready", Some("s"), 1);
+    ready["status"] = testing::just_ready();
+    show(&context.informers.pods, ready);
+    let controller = Controller::<ReplicaSet>::new(&context);
+    assert!(controller.reconcile(key()).await.is_err());
+    assert!(testing::has_delayed_key(&controller.queue).await);
+}

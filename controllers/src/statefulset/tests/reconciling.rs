@@ -270,3 +270,19 @@ async fn other_tasks_run_between_large_pods_that_wait_for_their_claims() {
     assert_eq!(counting.await, [format!("POST {REVISIONS}")]);
     assert!(polls > 50, "{polls}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stateful_set_with_a_rejected_pod_is_queued_when_another_becomes_available() {
+    let set = set(json!({"podManagementPolicy": "Parallel", "minReadySeconds": 600, "volumeClaimTemplates": []}));
+    let mut ready = json!(super::new_pod(&set, set.spec.template.clone(), 0, "db-1"));
+    ready["status"] = testing::just_ready();
+    let server = Server::with([(SET, json!(set))]);
+    let failing = server.clone();
+    let client = testing::client_with(&server, move |_, path| failing.fail_requests((path == PODS).then_some(403)));
+    let context = testing::context(&client);
+    context.informers.stateful_sets.apply(typed(server.get(SET).unwrap()));
+    context.informers.pods.apply(typed(ready));
+    let controller = Controller::new(&context);
+    assert!(controller.reconcile(Key::new("a", "db")).await.is_err());
+    assert!(testing::has_delayed_key(&controller.queue).await);
+}
