@@ -70,8 +70,7 @@ where
     O: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {
     let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
-    let mut candidates = index.owned_by(namespace, uid(owner.meta()));
-    candidates.extend(index.orphans_in(namespace));
+    let candidates = index.claimable(namespace, uid(owner.meta()));
     let revisions = ownership::claim_all(owner, owners, Some(source.selector), candidates, api).await?;
     write_current(find(owner, source, revisions).await, api).await
 }

@@ -110,9 +110,16 @@ impl<K: Cached> Index<K> {
         self.find(&[Property::Owner(namespace, uid)])
     }
 
-    /// The objects of a namespace without a controller reference, in name order.
-    pub fn orphans_in(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.find(&[Property::Orphan(namespace)])
+    /// The objects of [`Self::owned_by`], followed by those of the namespace without a controller reference. Both are read under
+    /// one lock, so that an object that is being adopted or orphaned is returned exactly once.
+    pub fn claimable(&self, namespace: &str, uid: &str) -> Vec<Arc<K>> {
+        let (owner, orphan) = ([Property::Owner(namespace, uid)], [Property::Orphan(namespace)]);
+        let inner = self.inner.read();
+        let (owned, orphans) = (inner.candidates(&owner), inner.candidates(&orphan));
+        drop(inner);
+        let mut objects = Self::matching(&owned, &owner);
+        objects.extend(Self::matching(&orphans, &orphan));
+        objects
     }
 
     /// The objects that are bound to a node.
@@ -154,10 +161,15 @@ impl<K: Cached> Index<K> {
         self.list().iter().map(|object| Key::of(object.as_ref())).filter(|key| !listed.contains(key)).collect()
     }
 
-    /// The objects with all of these properties, in key order. They are compared and sorted without the lock, because each change
-    /// waits for it on the thread that all informers share.
+    /// The objects with all of these properties, in key order.
     fn find(&self, wanted: &[Property<'_>]) -> Vec<Arc<K>> {
         let candidates = self.inner.read().candidates(wanted);
+        Self::matching(&candidates, wanted)
+    }
+
+    /// Filters and sorts candidates. Call this without the lock, because each change waits for it on the thread that all informers
+    /// share.
+    fn matching(candidates: &[Arc<K>], wanted: &[Property<'_>]) -> Vec<Arc<K>> {
         let has_all = |object: &&Arc<K>| wanted.iter().all(|one| has_property(object.as_ref(), *one));
         let objects = candidates.iter().filter(has_all);
         let mut objects: Vec<_> = objects.map(|object| (namespace_and_name(object.as_ref()), object)).collect();
@@ -274,7 +286,7 @@ mod tests {
             index.apply(&pod(namespace, name, "1", json!({})));
         }
         assert_eq!(keys(&index.in_namespace("a")), ["a/x", "a/y"]);
-        assert_eq!(keys(&index.orphans_in("a")), ["a/x", "a/y"]);
+        assert_eq!(keys(&index.claimable("a", "other")), ["a/x", "a/y"]);
     }
 
     #[test]
@@ -282,14 +294,31 @@ mod tests {
         let index = Index::default();
         index.apply(&pod("a", "x", "0", json!({})));
         index.apply(&pod("b", "y", "0", json!({})));
-        assert_eq!(keys(&index.orphans_in("a")), ["a/x"]);
+        assert_eq!(keys(&index.claimable("a", "other")), ["a/x"]);
         index.apply(&pod("a", "x", "1", json!({"owner": "u1"})));
-        assert_eq!((index.orphans_in("a").len(), index.orphans_in("b").len()), (0, 1));
+        assert_eq!((index.claimable("a", "other").len(), index.claimable("b", "other").len()), (0, 1));
         index.apply(&pod("a", "x", "2", json!({"owner": "u2"})));
         assert_eq!((index.owned_by("a", "u1").len(), index.owned_by("a", "u2").len()), (0, 1));
         assert!(index.owned_by("b", "u2").is_empty());
         index.delete(&Key::new("a", "x"));
         assert!(index.owned_by("a", "u2").is_empty());
+    }
+
+    #[test]
+    fn an_object_is_claimable_once_while_it_is_adopted_and_orphaned() {
+        let (index, states) =
+            (Index::default(), [json!({}), json!({"owner": "u"})].map(|more| pod("a", "x", "1", more)));
+        index.apply(&states[0]);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for state in states.iter().cycle().take(10_000) {
+                    index.apply(state);
+                }
+            });
+            while !writer.is_finished() {
+                assert_eq!(index.claimable("a", "u").len(), 1);
+            }
+        });
     }
 
     #[test]

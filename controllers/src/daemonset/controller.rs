@@ -136,8 +136,7 @@ impl Controller {
         let revisions: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &key.namespace);
         let Some(history) = self.history(&set, &sets, &revisions).await? else { return Ok(Next::Retry) };
         let index = self.context.informers.pods.index();
-        let mut candidates = index.owned_by(&key.namespace, uid(&set.metadata));
-        candidates.extend(index.orphans_in(&key.namespace));
+        let candidates = index.claimable(&key.namespace, uid(&set.metadata));
         let api = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = ownership::claim_all(set.as_ref(), &sets, Some(&spec.selector), candidates, &api).await?;
         let mut nodes = Vec::new();

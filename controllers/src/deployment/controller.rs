@@ -121,8 +121,7 @@ impl Controller {
     async fn claim(&self, deployment: &Deployment, key: &Key) -> Result<Vec<Arc<ReplicaSet>>, kube::Error> {
         let index = self.context.informers.replica_sets.index();
         let selector = Some(&deployment.spec.selector);
-        let mut candidates = index.owned_by(&key.namespace, uid(&deployment.metadata));
-        candidates.extend(index.orphans_in(&key.namespace));
+        let candidates = index.claimable(&key.namespace, uid(&deployment.metadata));
         let deployments = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all(deployment, &deployments, selector, candidates, &self.sets(deployment)).await
     }

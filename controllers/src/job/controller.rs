@@ -171,8 +171,7 @@ impl Controller {
     async fn claim(&self, job: &Job, key: &Key) -> Result<Vec<Arc<Pod>>, kube::Error> {
         let index = self.context.informers.pods.index();
         let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        let mut candidates = index.owned_by(&key.namespace, uid(&job.metadata));
-        candidates.extend(index.orphans_in(&key.namespace));
+        let candidates = index.claimable(&key.namespace, uid(&job.metadata));
         let jobs = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all_with_finalizer(job, &jobs, selector, candidates, &pods, Some(TRACKING)).await

@@ -153,10 +153,9 @@ impl<K: Kind> Controller<K> {
         let selector = Some(&set.spec.selector);
         let matches = |pod: &Pod| matches_labels(selector, pod.metadata.labels.as_ref());
         // Pods that are finished or being deleted are neither adopted nor released.
-        let owned = index.owned_by(&key.namespace, uid(&set.metadata));
-        let orphans = index.orphans_in(&key.namespace);
-        let mut candidates = selected(owned, selector_size(selector), |pod| is_active(pod) || matches(pod)).await;
-        candidates.extend(orphans.into_iter().filter(|pod| is_active(pod)));
+        let counts = |pod: &Pod| is_active(pod) || (controller_of(&pod.metadata).is_some() && matches(pod));
+        let claimable = index.claimable(&key.namespace, uid(&set.metadata));
+        let candidates = selected(claimable, selector_size(selector), counts).await;
         let owners = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all(owner, &owners, selector, candidates, &pods).await

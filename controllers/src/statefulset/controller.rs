@@ -189,8 +189,7 @@ impl Controller {
     /// The pods that belong to the set. Adopts those that match it and have the name of one of its pods.
     async fn pods(&self, set: &StatefulSet, key: &Key, sets: &Api<StatefulSet>) -> Result<Vec<Arc<Pod>>, kube::Error> {
         let index = self.context.informers.pods.index();
-        let mut candidates = index.owned_by(&key.namespace, uid(&set.metadata));
-        candidates.extend(index.orphans_in(&key.namespace));
+        let mut candidates = index.claimable(&key.namespace, uid(&set.metadata));
         candidates.retain(|pod| identity::ordinal(set, pod).is_some());
         let api = Api::namespaced(self.client.clone(), &key.namespace);
         ownership::claim_all(set, sets, Some(&set.spec.selector), candidates, &api).await
