@@ -50,7 +50,10 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
         return (Step::Condition(condition), counts());
     }
     let is_paused = deployment.spec.paused.unwrap_or(false);
-    let only_scales = is_paused || scale::is_scaling(deployment, sets);
+    let must_scale = is_paused || scale::is_scaling(deployment, sets);
+    let resizes = if must_scale { scale::scale(deployment, new.as_ref(), &old) } else { Vec::new() };
+    // The strategy Recreate cannot scale several sets in proportion. Its rollout must continue until one is left.
+    let only_scales = is_paused || !resizes.is_empty();
     // Progress is the difference from the last status, so each status of a rollout must report it.
     let status = if only_scales { counts() } else { progress::rollout(deployment, new.as_ref(), &old, *now) };
     if let Some(new) = &new
@@ -59,12 +62,7 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
         return (step, status);
     }
     if only_scales {
-        let resizes = scale::scale(deployment, new.as_ref(), &old);
-        let step = match resizes.is_empty() {
-            false => Step::Resize(resizes),
-            true if is_paused => clean_up(deployment, &old),
-            true => Step::UpdateStatus,
-        };
+        let step = if resizes.is_empty() { clean_up(deployment, &old) } else { Step::Resize(resizes) };
         return (step, status);
     }
     let step = if recreates(deployment) {

@@ -361,3 +361,9 @@ fn another_notation_of_an_amount_needs_no_new_set() {
     assert!(!has_set("v1", "1G"));
     assert!(!has_set("v2", "1073741824"));
 }
+
+#[test]
+fn recreate_continues_a_rolling_update_that_was_also_scaled() {
+    let sets = ["v1 size=3 available=3 desired=3", "v2 size=1 revision=2 desired=3"];
+    check("replicas=5 recreate image=v2 revision=2", &sets, "resize v1=0");
+}
