@@ -161,5 +161,6 @@ fn proportion(set: &ReplicaSet, deployment: &Deployment, to_add: i32, added: i32
         grown - size
     };
     let left = to_add - added;
-    if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
+    // Users can change the annotation. A set that grew while the others shrink could overflow `left`.
+    if to_add > 0 { fraction.min(left) } else { fraction.clamp(left, 0) }
 }

@@ -367,3 +367,9 @@ fn recreate_continues_a_rolling_update_that_was_also_scaled() {
     let sets = ["v1 size=3 available=3 desired=3", "v2 size=1 revision=2 desired=3"];
     check("replicas=5 recreate image=v2 revision=2", &sets, "resize v1=0");
 }
+
+#[test]
+fn no_set_grows_while_a_deployment_is_scaled_down() {
+    let sets = ["v1 size=1000000000 desired=1 max=1", "v2 size=1000000000 revision=2 desired=1 max=1"];
+    check("replicas=1000 surge=0 image=v2 revision=2", &sets, "resize v1=0 v2=1000000000");
+}
