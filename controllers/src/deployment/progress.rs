@@ -1,7 +1,7 @@
 //! Status and conditions of a Deployment. Pure.
 
 use super::numbers::*;
-use crate::objects::name;
+use crate::objects::{is_terminating, name};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -130,7 +130,7 @@ pub fn seconds_to_deadline(deployment: &Deployment, status: &DeploymentStatus, n
     let current = find(status, "Progressing")?;
     let waits =
         matches!(current.reason.as_deref(), Some(reason::NEW | reason::FOUND | reason::UPDATED | reason::RESUMED));
-    if !waits || is_complete(deployment, status) {
+    if !waits || is_complete(deployment, status) || is_terminating(&deployment.metadata) {
         return None;
     }
     let left = current.last_update_time.as_ref()?.0.as_second() + deadline(deployment)? - now.as_second();

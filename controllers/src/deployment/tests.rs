@@ -373,3 +373,12 @@ fn no_set_grows_while_a_deployment_is_scaled_down() {
     let sets = ["v1 size=1000000000 desired=1 max=1", "v2 size=1000000000 revision=2 desired=1 max=1"];
     check("replicas=1000 surge=0 image=v2 revision=2", &sets, "resize v1=0 v2=1000000000");
 }
+
+#[test]
+fn a_terminating_deployment_has_no_deadline() {
+    let mut deployment = deployment("");
+    deployment.metadata.deletion_timestamp = serde_json::from_value(json!(NOW)).unwrap();
+    let mut status = DeploymentStatus::default();
+    progress::set_condition(&mut status, progress::condition("Progressing", "True", progress::reason::NEW, "", now()));
+    assert_eq!(progress::seconds_to_deadline(&deployment, &status, now()), None);
+}
