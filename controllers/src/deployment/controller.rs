@@ -54,10 +54,14 @@ impl Controller {
         self.context.informers.deployments.on_change(move |delta| queue.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
         let deployments = Search::new(&self.context.informers.deployments, &self.queue, &self.context.supervisor);
-        self.context
-            .informers
-            .replica_sets
-            .on_change(move |delta| controller.set_changed(delta.object(), &deployments));
+        self.context.informers.replica_sets.on_change(move |delta| {
+            if let api_client::Delta::Applied { old: Some(old), new } = delta
+                && controller_of(&old.metadata) != controller_of(&new.metadata)
+            {
+                controller.set_changed(old, &deployments);
+            }
+            controller.set_changed(delta.object(), &deployments);
+        });
         // With the strategy Recreate, the rollout continues when the old pods are gone.
         let controller = Arc::clone(self);
         self.context.informers.pods.on_change(move |delta| {
@@ -280,6 +284,28 @@ mod tests {
     use crate::testing::{self, typed};
     use api_client::testing::Server;
 
+    fn controller(server: &Server) -> Arc<Controller> {
+        let (context, recorder) = (testing::context(&server.client()), testing::recorder());
+        Arc::new(Controller { client: server.client(), context, recorder, queue: Queue::new("deployment") })
+    }
+
+    #[tokio::test]
+    async fn a_deployment_is_queued_when_another_owner_takes_its_set() {
+        let controller = controller(&Server::default());
+        let informers = &controller.context.informers;
+        controller.watch();
+        informers.deployments.apply(typed(json!({"metadata": {"name": "web", "namespace": "a"}})));
+        controller.queue.done(&controller.queue.next().await);
+        for (version, owner) in [("1", "web"), ("2", "other")] {
+            let owner = json!({"kind": "Deployment", "name": owner, "uid": owner, "controller": true});
+            let metadata =
+                json!({"name": "s", "namespace": "a", "resourceVersion": version, "ownerReferences": [owner]});
+            informers.replica_sets.apply(typed(json!({"metadata": metadata})));
+            assert_eq!(controller.queue.len(), 1, "version {version}");
+            controller.queue.done(&controller.queue.next().await);
+        }
+    }
+
     #[tokio::test]
     async fn a_deployment_that_does_not_recognize_its_sets_stops_creating_them() {
         let path = "/apis/apps/v1/namespaces/a/deployments/web";
@@ -287,14 +313,8 @@ mod tests {
         let deployment = json!({"metadata": {"name": "web", "namespace": "a"}, "status": {"collisionCount": 98},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
         let server = Server::with([(path, deployment)]);
-        let context = testing::context(&server.client());
-        let informers = Arc::clone(&context.informers);
-        let controller = Controller {
-            client: server.client(),
-            context,
-            recorder: testing::recorder(),
-            queue: Queue::new("deployment"),
-        };
+        let controller = controller(&server);
+        let informers = &controller.context.informers;
         let sets = || server.objects().into_iter().filter(|(own, _)| own.contains("/replicasets/"));
         let mut has_failed = false;
         for _ in 0..10 {
