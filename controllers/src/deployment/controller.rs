@@ -148,8 +148,10 @@ impl Controller {
             Step::Create(set) => self.create(observed, &set, status).await,
             Step::Annotate(set, annotations) => {
                 let seconds = deployment.spec.min_ready_seconds;
-                let patch =
-                    json!({ "metadata": { "annotations": annotations }, "spec": { "minReadySeconds": seconds } });
+                let patch = json!({
+                    "metadata": { "annotations": annotations, "resourceVersion": set.metadata.resource_version },
+                    "spec": { "minReadySeconds": seconds },
+                });
                 let sets = self.sets(deployment);
                 sets.patch(name(&set.metadata), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
             }
@@ -304,6 +306,21 @@ mod tests {
             assert_eq!(controller.queue.len(), 1, "version {version}");
             controller.queue.done(&controller.queue.next().await);
         }
+    }
+
+    #[tokio::test]
+    async fn annotations_from_an_outdated_set_are_not_written() {
+        let path = "/apis/apps/v1/namespaces/a/replicasets/s";
+        let set = |revision: &str| json!({"metadata": {"name": "s", "annotations": {REVISION: revision}}});
+        let server = Server::with([(path, set("1"))]);
+        let outdated: ReplicaSet = typed(server.get(path).unwrap());
+        server.put(path, set("2"));
+        let annotations = outdated.metadata.annotations.clone().unwrap();
+        let step = Step::Annotate(Arc::new(outdated), annotations);
+        let deployment = Arc::new(typed(json!({"metadata": {"name": "web", "namespace": "a"}})));
+        let observed = Observed { deployment, sets: Vec::new(), pods: Vec::new(), now: Timestamp::now() };
+        assert!(controller(&server).carry_out(&observed, step, &mut DeploymentStatus::default()).await.is_err());
+        assert_eq!(server.get(path).unwrap()["metadata"]["annotations"][REVISION], "2");
     }
 
     #[tokio::test]
