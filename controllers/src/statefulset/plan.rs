@@ -175,8 +175,10 @@ fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut 
     let first = range.start.saturating_add(observed.partition());
     let candidates = pods.range(first..).rev().map(|(_, pod)| *pod);
     let outdated = candidates.filter(|pod| !observed.is_updated(pod) && !is_ending(pod));
-    plan.phases[3] = outdated.take(capacity.min(BURST_PODS_MAX)).map(|pod| Step::Delete(Arc::clone(pod))).collect();
-    plan.outdated = count(plan.phases[3].len());
+    for pod in outdated.take(capacity.min(BURST_PODS_MAX)) {
+        plan.phases[3].push(Step::Delete(Arc::clone(pod)));
+        plan.outdated += i32::from(revision(pod) == Some(observed.current));
+    }
 }
 
 /// Counts the pods. `outdated` is the number of pods of the current revision that were just deleted.

@@ -245,3 +245,12 @@ fn without_a_partition_a_lost_pod_keeps_its_revision_until_the_update_reaches_it
     let observed = observed(&set, &[]);
     assert_eq!(show(&observed, &[Step::Create(1), Step::Create(2)], false), ["+1@1", "+2@2"]);
 }
+
+#[test]
+fn a_deleted_pod_of_an_abandoned_update_is_not_subtracted_from_the_current_ones() {
+    let (set, pods) = (set(json!({"replicas": 1, "podManagementPolicy": "Parallel"})), [pod("0 old")]);
+    let observed = Observed { current: "db-0", ..observed(&set, &pods) };
+    let plan = plan::plan(&observed);
+    assert_eq!(show(&observed, &plan.phases[3], false), ["-0"]);
+    assert_eq!(plan::status(&observed, plan.outdated).current_replicas, None);
+}
