@@ -127,15 +127,15 @@ fn proportional(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Vec<
     } else {
         sets.sort_by_key(|set| (Reverse(set_replicas(set)), by_age(set)));
     }
-    let mut added = 0;
+    let mut added = 0_i32;
     let mut sizes = Vec::with_capacity(sets.len());
     for set in &sets {
         let share = if to_add == 0 { 0 } else { proportion(set, deployment, to_add, added) };
-        added += share;
+        added = added.saturating_add(share);
         sizes.push(set_replicas(set).saturating_add(share));
     }
     if let (Some(first), true) = (sizes.first_mut(), to_add != 0) {
-        *first = first.saturating_add(to_add - added).max(0);
+        *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
     }
     let annotations = scale_annotations(deployment);
     let stale = |set: &ReplicaSet| annotations.iter().any(|(key, value)| annotation(&set.metadata, key) != Some(value));
@@ -160,7 +160,6 @@ fn proportion(set: &ReplicaSet, deployment: &Deployment, to_add: i32, added: i32
         let grown = grown as i32;
         grown - size
     };
-    let left = to_add - added;
-    // Users can change the annotation. A set that grew while the others shrink could overflow `left`.
-    if to_add > 0 { fraction.min(left) } else { fraction.clamp(left, 0) }
+    let left = to_add.saturating_sub(added);
+    if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
 }

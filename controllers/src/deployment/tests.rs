@@ -202,6 +202,12 @@ fn resizing_during_a_rollout_is_proportional() {
         &["v1 size=8 available=8 desired=10 max=13", "v2 size=5 revision=2 desired=10 max=13"],
         "resize v1=14 v2=9",
     );
+    // As in kube-controller-manager, a set that was last scaled with a smaller surge can grow while the total shrinks.
+    check(
+        "replicas=5 surge=10 image=v2 revision=2",
+        &["v1 size=8 available=8 desired=10 max=13", "v2 size=10 revision=2 desired=10 max=20"],
+        "resize v2=6 v1=9",
+    );
 }
 
 #[test]
@@ -369,9 +375,9 @@ fn recreate_continues_a_rolling_update_that_was_also_scaled() {
 }
 
 #[test]
-fn no_set_grows_while_a_deployment_is_scaled_down() {
+fn a_small_max_replicas_annotation_does_not_overflow_the_proportions() {
     let sets = ["v1 size=1000000000 desired=1 max=1", "v2 size=1000000000 revision=2 desired=1 max=1"];
-    check("replicas=1000 surge=0 image=v2 revision=2", &sets, "resize v1=0 v2=1000000000");
+    check("replicas=1000 surge=0 image=v2 revision=2", &sets, &format!("resize v1=0 v2={}", i32::MAX));
 }
 
 #[test]
