@@ -69,7 +69,8 @@ pub(crate) async fn posted_events(server: &Server) -> Vec<String> {
 
 /// Status of a pod that has just become ready.
 pub(crate) fn just_ready() -> serde_json::Value {
-    let ready = serde_json::json!({"type": "Ready", "status": "True", "lastTransitionTime": jiff::Timestamp::now().to_string()});
+    let now = jiff::Timestamp::now().to_string();
+    let ready = serde_json::json!({"type": "Ready", "status": "True", "lastTransitionTime": now});
     serde_json::json!({"phase": "Running", "conditions": [ready]})
 }
 

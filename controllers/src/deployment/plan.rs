@@ -52,7 +52,8 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
     let is_paused = deployment.spec.paused.unwrap_or(false);
     let must_scale = is_paused || scale::is_scaling(deployment, sets);
     let resizes = if must_scale { scale::scale(deployment, new.as_ref(), &old) } else { Vec::new() };
-    // The strategy Recreate cannot scale several sets in proportion. Its rollout must continue until one is left.
+    // With the strategy Recreate, `scale` resizes nothing while several sets have replicas. The rollout then continues until one
+    // is left; kube-controller-manager would wait forever.
     let only_scales = is_paused || !resizes.is_empty();
     // Progress is the difference from the last status, so each status of a rollout must report it.
     let status = if only_scales { counts() } else { progress::rollout(deployment, new.as_ref(), &old, *now) };
