@@ -2,6 +2,7 @@
 
 use crate::support::*;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use store_types::etcdserverpb as pb;
 
@@ -54,6 +55,14 @@ async fn a_damaged_database_is_replaced_by_that_of_the_majority() {
     damage(cluster.directory(odd));
     cluster.start_member(odd).await;
     check_repaired(&cluster, odd).await;
+
+    // The suspension had disabled elections. No connection is refused, so only a timeout can start one.
+    let has_campaigned = cluster.net.observe_campaign(cluster.id(odd));
+    cluster.net.cut(cluster.id(odd));
+    eventually("the repaired member campaigns", || async {
+        (has_campaigned.load(Ordering::SeqCst) || cluster.member(odd).status().is_leader).then_some(())
+    })
+    .await;
 }
 
 // proves: ST-28

@@ -4,6 +4,8 @@ use crate::metrics::{request, value};
 use crate::support::*;
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 use store::StartError;
 use store::backup::{Archive, Origin, restore, save_stopped};
 
@@ -179,6 +181,19 @@ async fn members_can_be_restarted_or_restored_again_until_all_have_started() {
     wipe(cluster.directory(1));
     restore(&archive, &cluster.config(1), origin).unwrap();
     start_restored(&mut cluster).await;
+}
+
+#[tokio::test]
+async fn a_restored_member_does_not_campaign_before_the_agreement() {
+    let (mut cluster, ..) = restored_cluster().await;
+    cluster.start_member(0).await;
+    let has_campaigned = cluster.net.observe_campaign(cluster.id(0));
+    tokio::time::pause();
+    // Many election timeouts.
+    for _ in 0..100 {
+        tokio::time::advance(Duration::from_millis(100)).await;
+    }
+    assert!(!has_campaigned.load(Ordering::SeqCst));
 }
 
 /// Restored members of older releases made no agreement.

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use store::peer::{CallError, Handler, Method, Target, Transport};
@@ -182,6 +182,18 @@ impl Net {
 
     pub(crate) fn observe(&self, observer: impl Fn(u64, Method) + Send + Sync + 'static) {
         *self.observer.lock() = Some(Arc::new(observer));
+    }
+
+    /// Returns a flag that is set when the member requests a vote or a pre-vote.
+    pub(crate) fn observe_campaign(&self, member_id: u64) -> Arc<AtomicBool> {
+        let has_campaigned = Arc::<AtomicBool>::default();
+        let flag = Arc::clone(&has_campaigned);
+        self.observe(move |from, method| {
+            if from == member_id && [Method::PreVote, Method::Vote].contains(&method) {
+                flag.store(true, Ordering::SeqCst);
+            }
+        });
+        has_campaigned
     }
 
     /// Lets only this number of snapshot calls pass, until more permits are added.
