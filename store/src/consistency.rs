@@ -55,12 +55,8 @@ pub(crate) async fn run(replica: Arc<Replica>, interval: Duration, stop: Cancell
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(PIECE_PAUSE_MAX.min(interval)) => {}
         }
-        if replica.leadership().ready_term().is_none() {
+        if replica.leadership().ready_term().is_none() || replica.state().is_suspended() {
             (progress, pass_at) = (Progress::default(), Instant::now());
-            continue;
-        }
-        if replica.state().is_suspended() {
-            replica.transfer_leadership().await;
             continue;
         }
         if progress.next == Revision::default() && Instant::now() < pass_at {

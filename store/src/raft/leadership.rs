@@ -70,6 +70,10 @@ impl Leadership {
         &self.contact
     }
 
+    pub(super) fn election_timeout(&self) -> Duration {
+        self.election_timeout
+    }
+
     pub(crate) fn is_leader(&self) -> bool {
         self.metrics.borrow_watched().state == ServerState::Leader
     }

@@ -66,6 +66,24 @@ async fn a_suspended_member_does_not_campaign_when_the_process_of_the_leader_end
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_suspended_member_passes_on_the_entries_that_the_intact_one_needs_to_lead() {
+    let (cluster, leading, damaged) = start_three(16).await;
+    let intact = (leading + 2) % 3;
+    wait_for_version(&cluster, version::NEWEST).await;
+    cluster.network.cut(id(&cluster, leading), id(&cluster, intact));
+    put(&cluster, leading, "newest").await.unwrap();
+    cluster.running(damaged).unwrap().member.suspend();
+    cluster.crash(leading);
+    let until = Instant::now() + TIMEOUT;
+    while !cluster.running(intact).unwrap().member.status().is_leader {
+        assert!(Instant::now() < until, "the intact member is not elected");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(get(&cluster, intact).await, Some(Bytes::from_static(b"newest")));
+    put(&cluster, intact, "after").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let (cluster, leading, damaged) = start_three(16).await;
     cluster.network.cut(id(&cluster, damaged), id(&cluster, leading));

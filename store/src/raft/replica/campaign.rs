@@ -6,6 +6,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Replica;
 
+/// Election timeouts in which a healthy voter may try to be elected before a suspended member campaigns.
+const TIMEOUTS_WITHOUT_LEADER_MAX: u32 = 5;
+
 impl Replica {
     /// False while this member is paused or suspended: a leader must write its log, and its state determines what clients get.
     /// Also false until the bootstrap is done: a restored member is a voter from its first start, and a candidate votes for itself.
@@ -22,17 +25,40 @@ impl Replica {
         self.raft.runtime_config().elect(self.may_campaign());
     }
 
-    /// Updates the elections when a suspension ends. The state machine, which ends it, has no access to openraft. Runs until `stop`.
+    /// Does the periodic work of a suspended member, and updates the elections when the suspension ends. The state machine, which
+    /// ends it, has no access to openraft. Runs until `stop`.
     pub(super) async fn watch_suspension(self: Arc<Self>, stop: CancellationToken) -> Result<(), Infallible> {
         let mut suspension = self.state.subscribe_suspension();
+        let mut timeouts_without_leader = 0;
         loop {
             self.update_elections();
+            let round = async {
+                tokio::time::sleep(self.leadership.election_timeout()).await;
+                self.help_healthy_voter_to_lead(&mut timeouts_without_leader).await;
+            };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
                 // The sender lives in self: the wait cannot fail.
                 _ = suspension.changed() => {}
+                () = round, if self.state.is_suspended() => {}
             }
+        }
+    }
+
+    /// Transfers the leadership of this suspended member, and campaigns if the healthy voters fail to elect a leader.
+    ///
+    /// Only this member may have the newest entries, and it must then reject all other candidates. Its log is intact, so it leads
+    /// until a quorum has these entries.
+    async fn help_healthy_voter_to_lead(&self, timeouts_without_leader: &mut u32) {
+        if self.leadership.ready_term().is_some() {
+            self.transfer_leadership().await;
+        }
+        let is_blocked = self.leadership.leader_id().is_none() && self.has_healthy_voter().await;
+        *timeouts_without_leader = if is_blocked { timeouts_without_leader.saturating_add(1) } else { 0 };
+        if *timeouts_without_leader > TIMEOUTS_WITHOUT_LEADER_MAX && self.bootstrap.is_done() && !self.is_paused() {
+            // An error means that consensus has ended, and its own task reports why.
+            let _ = self.raft.trigger().elect(true).await;
         }
     }
 }
