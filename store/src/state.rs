@@ -69,8 +69,16 @@ pub(crate) struct State {
 pub(crate) struct Suspension {
     /// Number of the damaged database.
     generation: u64,
-    /// True if the file `DAMAGED` exists, or writing it has begun.
-    is_marked: bool,
+    mark: Mark,
+}
+
+/// State of the file `DAMAGED`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mark {
+    NotRequested,
+    /// It exists, or is being written.
+    Claimed,
+    Failed,
 }
 
 /// Log position of the state.
@@ -129,7 +137,8 @@ impl State {
                  restore a backup, or delete the mark and restart to use the database as it is"
             );
         }
-        let suspended = damage_mark.map(|_| Suspension { generation: backend.generation().number(), is_marked: true });
+        let suspended =
+            damage_mark.map(|_| Suspension { generation: backend.generation().number(), mark: Mark::Claimed });
         let recovered = backend.generation().recover()?;
         let mut mvcc = recovered.mvcc;
         mvcc.set_load_previous(false);
@@ -182,22 +191,38 @@ impl State {
         let generation = self.generation().number();
         self.suspended.send_if_modified(|suspension| {
             let is_new = suspension.is_none();
-            *suspension = suspension.or(Some(Suspension { generation, is_marked: false }));
+            *suspension = suspension.or(Some(Suspension { generation, mark: Mark::NotRequested }));
             is_new
         })
     }
 
-    /// Returns the damaged database to the caller that must mark it: once per suspension, and not after it was replaced.
+    /// Returns the damaged database to the caller that must mark it, unless it is marked, is being marked, or was replaced.
     pub(crate) fn claim_damage_mark(&self) -> Option<Arc<Generation>> {
         let current = self.generation();
         let is_claimed = self.suspended.send_if_modified(|suspension| match suspension {
-            Some(suspension) if suspension.generation == current.number() && !suspension.is_marked => {
-                suspension.is_marked = true;
+            Some(suspension) if suspension.generation == current.number() && suspension.mark != Mark::Claimed => {
+                suspension.mark = Mark::Claimed;
                 true
             }
             _ => false,
         });
         is_claimed.then_some(current)
+    }
+
+    /// Records that the caller of [`Self::claim_damage_mark`] has failed to mark `damaged`.
+    pub(crate) fn release_damage_mark(&self, damaged: &Generation) {
+        self.suspended.send_if_modified(|suspension| match suspension {
+            Some(suspension) if suspension.generation == damaged.number() => {
+                suspension.mark = Mark::Failed;
+                true
+            }
+            _ => false,
+        });
+    }
+
+    /// True from [`Self::release_damage_mark`] until the next attempt.
+    pub(crate) fn has_damage_mark_failed(&self) -> bool {
+        self.suspended.borrow().is_some_and(|suspension| suspension.mark == Mark::Failed)
     }
 
     /// Ends the suspension if the damaged database was replaced. Returns true if it has ended now.

@@ -35,6 +35,10 @@ impl Replica {
             let round = async {
                 tokio::time::sleep(self.leadership.election_timeout()).await;
                 self.help_healthy_voter_to_lead(&mut timeouts_without_leader).await;
+                // Last, because it changes the suspension, which cancels the round.
+                if self.state.has_damage_mark_failed() {
+                    self.mark_damaged();
+                }
             };
             tokio::select! {
                 biased;

@@ -86,11 +86,18 @@ impl Replica {
     /// Takes this member out of service until its database is replaced, also after a restart.
     pub(crate) fn suspend(&self) {
         self.suspend_until_restart();
+        self.mark_damaged();
+    }
+
+    /// Begins to write the file `DAMAGED`, if this member is suspended. [`Self::watch_suspension`] retries after a failure.
+    pub(super) fn mark_damaged(&self) {
         let Some(damaged) = self.state.claim_damage_mark() else { return };
+        let state = Arc::clone(&self.state);
         // Not awaited: the disk may hang, and a leader must transfer its leadership now.
         drop(crate::blocking::run(move || {
             if let Err(error) = damaged.mark_damaged() {
-                tracing::error!(%error, "failed to mark the database as damaged: a restart ends the suspension");
+                tracing::error!(%error, "failed to mark the database as damaged; retrying");
+                state.release_damage_mark(&damaged);
             }
         }));
     }
@@ -169,6 +176,31 @@ mod tests {
         let member = start(folder.path()).await;
         assert!(member.local_store().check_intact().is_err());
         member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_of_the_mark_is_retried() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        let store = member.local_store();
+        let state = store.replica().state();
+        // A directory in place of the temporary file makes the write fail.
+        let obstacle = folder.path().join("state/generation-1/DAMAGED.tmp");
+        std::fs::create_dir(&obstacle).unwrap();
+        let mut suspension = state.subscribe_suspension();
+        store.replica().suspend();
+        let retried = async {
+            while !state.has_damage_mark_failed() {
+                suspension.changed().await.unwrap();
+            }
+            std::fs::remove_dir(&obstacle).unwrap();
+            while state.has_damage_mark_failed() {
+                suspension.changed().await.unwrap();
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), retried).await.expect("the write is not retried");
+        member.shut_down().await;
+        assert!(obstacle.with_extension("").exists());
     }
 
     #[tokio::test]
