@@ -1,6 +1,7 @@
 //! Finds the running cluster that a new member joins, and the ids that the cluster has for it.
 
 use bytes::Bytes;
+use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,27 +32,35 @@ pub(crate) async fn find(config: &Config) -> Result<(Identity, JoinedCluster), S
     let deadline = Instant::now() + FIND_TIMEOUT;
     loop {
         let mut failure = "--initial-cluster has no other member".to_owned();
-        for (name, urls) in &others {
-            let target = Target { id: 0, urls: urls.clone() };
-            let response = transport.call(&target, Method::Members, Bytes::new(), CALL_TIMEOUT).await;
-            failure = match response
-                .map_err(|error| error.to_string())
-                .and_then(|response| KnownCluster::decode(&response))
-            {
-                Ok(cluster) => match cluster.find(&own) {
-                    Some(found) => return found.map_err(StartError::Join),
-                    None => format!(
+        let calls: Vec<_> = others.iter().map(|(_, urls)| request_cluster(&*transport, urls)).collect();
+        let responses = join_all(calls).await;
+        let mut found = Vec::new();
+        for ((name, _), response) in others.iter().zip(responses) {
+            match response.map(|cluster| (cluster.membership_index(), cluster.find(&own))) {
+                Ok((index, Some(member))) => found.push((index, member)),
+                Ok((_, None)) => {
+                    failure = format!(
                         "it has no member with the peer URLs {}; add this one first, with `raftsman member add` or \
                          `etcdctl member add`",
                         own.join(", ")
-                    ),
-                },
-                Err(error) => format!("member {name:?} did not return its members: {error}"),
-            };
+                    );
+                }
+                Err(error) => failure = format!("member {name:?} did not return its members: {error}"),
+            }
+        }
+        // A member that is behind can still list a removed member that had the same URLs.
+        if let Some((_, newest)) = found.into_iter().max_by_key(|(index, _)| *index) {
+            return newest.map_err(StartError::Join);
         }
         if Instant::now() >= deadline || others.is_empty() {
             return Err(StartError::Join(failure));
         }
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
+}
+
+async fn request_cluster(transport: &dyn Transport, urls: &[String]) -> Result<KnownCluster, String> {
+    let target = Target { id: 0, urls: urls.to_vec() };
+    let response = transport.call(&target, Method::Members, Bytes::new(), CALL_TIMEOUT).await;
+    KnownCluster::decode(&response.map_err(|error| error.to_string())?)
 }

@@ -41,6 +41,11 @@ impl KnownCluster {
         codec::decode(encoded).map_err(|error| error.to_string())
     }
 
+    /// Index of the entry with these members.
+    pub(crate) fn membership_index(&self) -> u64 {
+        self.membership_index
+    }
+
     /// Finds the member with these URLs, which must not have started yet. `None` if there is none.
     pub(crate) fn find(&self, peer_urls: &[String]) -> Option<Result<(Identity, JoinedCluster), String>> {
         let sorted = |urls: &[String]| {

@@ -191,3 +191,29 @@ async fn a_new_member_takes_part_only_when_the_id_of_its_log_is_committed() {
     let leading = cluster.running(leader(&cluster).await).unwrap();
     assert!(leading.member.members().has_started(&format!("m{added}")), "a voter is not bound to its log");
 }
+
+/// The first member of `--initial-cluster` has missed a replacement, and still lists the removed member.
+#[tokio::test(start_paused = true)]
+async fn a_replacement_joins_although_a_member_lists_its_predecessor() {
+    let cluster = new_cluster(5, 27);
+    for member in 0..5 {
+        cluster.start(member).await.unwrap();
+    }
+    wait_for_version(&cluster, version::NEWEST).await;
+    let added = cluster.add();
+    add(&cluster, 0, added).await;
+    let running = cluster.running(1).unwrap();
+    let removed = cluster.running(0).unwrap().member.members().id_of("added", &peer_url(added)).unwrap();
+    for other in 1..5 {
+        cluster.network.cut(id(&cluster, 0), id(&cluster, other));
+        cluster.network.cut(id(&cluster, other), id(&cluster, 0));
+    }
+    // Long enough for an election.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let members = running.member.members();
+    call(&running, members.remove(removed)).await.unwrap();
+    add(&cluster, 1, added).await;
+
+    cluster.start(added).await.unwrap();
+    assert_ne!(id(&cluster, added), removed);
+}
