@@ -171,9 +171,7 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>, confirmed: &BTreeSet<
     match change {
         MemberChange::Add { name, peer_urls, promote } => {
             check_urls(peer_urls)?;
-            if name.len() > TEXT_BYTES_MAX {
-                return Err(Error::REQUEST_TOO_LARGE);
-            }
+            check_name(name)?;
             if view.has_url_of(peer_urls, None) {
                 return Err(Error::PEER_URL_EXISTS);
             }
@@ -224,6 +222,7 @@ pub(super) fn plan(change: &MemberChange, view: &View<'_>, confirmed: &BTreeSet<
             match node.joined {
                 Some(joined) if joined.log_id == *log_id => Ok(Step::Done),
                 Some(joined) if joined.log_id == 0 => {
+                    check_name(name)?;
                     let joined = Some(Joined { log_id: *log_id, ..joined });
                     let node = Node { name: name.clone(), joined, ..node.clone() };
                     Ok(Step::Change(ChangeMembers::SetNodes(nodes(*id, node))))
@@ -278,6 +277,10 @@ pub(super) fn log_lost() -> Error {
 
 fn quorum(voters: usize) -> usize {
     voters / 2 + 1
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    if name.len() > TEXT_BYTES_MAX { Err(Error::REQUEST_TOO_LARGE) } else { Ok(()) }
 }
 
 /// Checks URLs as etcd does.

@@ -187,6 +187,12 @@ fn an_added_member_starts_with_one_log_only() {
 }
 
 #[test]
+fn the_name_that_a_member_reports_at_its_start_is_limited() {
+    let start = MemberChange::Start { id: 9, name: "n".repeat(TEXT_BYTES_MAX + 1), log_id: 5 };
+    assert_eq!(check(1, &[(9, joined(0, true))], &[], start), Err(Error::REQUEST_TOO_LARGE));
+}
+
+#[test]
 fn the_leadership_moves_only_to_a_voter_that_responds() {
     let lead = |id| check(3, &[(9, joined(5, true))], &[(2, LAST), (9, LAST)], MemberChange::Lead { id });
     assert_eq!(lead(1), Ok(Step::Done));

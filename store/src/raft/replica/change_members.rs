@@ -243,6 +243,9 @@ impl Replica {
                     Err(error) if error == Error::MEMBER_NOT_FOUND && self.is_reported_as_removed().await => {
                         return Err(Removed.to_string());
                     }
+                    Err(error) if error == Error::REQUEST_TOO_LARGE => {
+                        return Err("this member cannot join the cluster: its name is too long".to_owned());
+                    }
                     Err(error) if error.code == Code::FailedPrecondition && error != Error::NOT_LEADER => {
                         return Err(format!("this member cannot join the cluster: {error}"));
                     }
