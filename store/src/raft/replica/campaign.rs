@@ -12,6 +12,7 @@ const TIMEOUTS_WITHOUT_LEADER_MAX: u32 = 5;
 impl Replica {
     /// False while this member is paused or suspended: a leader must write its log, and its state determines what clients get.
     /// Also false until the bootstrap is done: a restored member is a voter from its first start, and a candidate votes for itself.
+    /// [`Self::help_healthy_voter_to_lead`] makes the only exception.
     pub(crate) fn may_campaign(&self) -> bool {
         self.bootstrap.is_done() && !self.is_paused() && !self.state.is_suspended()
     }
