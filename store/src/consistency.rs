@@ -55,7 +55,7 @@ pub(crate) async fn run(replica: Arc<Replica>, interval: Duration, stop: Cancell
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(PIECE_PAUSE_MAX.min(interval)) => {}
         }
-        if replica.leadership().ready_term().is_none() || replica.state().is_suspended() {
+        if replica.leadership().ready_term().is_none() {
             (progress, pass_at) = (Progress::default(), Instant::now());
             continue;
         }

@@ -17,7 +17,7 @@ use super::failed_leader::SilentLeader;
 use super::state_machine::Raft;
 use super::types::{LogId, TypeConfig};
 use crate::peer::Target;
-use crate::state::State;
+use crate::state::{State, Suspension};
 use crate::watch_channel as watch;
 
 type Metrics = openraft::alias::WatchReceiverOf<TypeConfig, openraft::metrics::RaftServerMetrics<TypeConfig>>;
@@ -33,6 +33,7 @@ pub(crate) struct Leadership {
     data_metrics: DataMetrics,
     state: Arc<State>,
     applied: watch::Receiver<Option<LogId>>,
+    suspension: watch::Receiver<Option<Suspension>>,
     contact: Contact,
     election_timeout: Duration,
     lost: watch::Sender<bool>,
@@ -54,12 +55,13 @@ impl Contact {
 
 impl Leadership {
     pub(crate) fn new(raft: &Raft, state: Arc<State>, election_timeout: Duration) -> Self {
-        let applied = state.subscribe_applied();
+        let (applied, suspension) = (state.subscribe_applied(), state.subscribe_suspension());
         Self {
             metrics: raft.server_metrics(),
             data_metrics: raft.data_metrics(),
             state,
             applied,
+            suspension,
             contact: Contact::default(),
             election_timeout,
             lost: watch::Sender::new(false),
@@ -151,8 +153,13 @@ impl Leadership {
         self.metrics.borrow_watched().vote.leader_id().term
     }
 
-    /// The term in which this member leads and has applied everything committed before.
+    /// The term in which this member leads and may make decisions from its state. `None` while it is suspended.
     pub(crate) fn ready_term(&self) -> Option<u64> {
+        self.established_term().filter(|_| !self.state.is_suspended())
+    }
+
+    /// The term in which this member leads and has applied everything committed before.
+    pub(super) fn established_term(&self) -> Option<u64> {
         let term = {
             let metrics = self.metrics.borrow_watched();
             (metrics.state == ServerState::Leader).then(|| metrics.vote.leader_id().term)?
@@ -165,15 +172,17 @@ impl Leadership {
         self.state.applied().is_some_and(|applied| has_newest_state(&self.metrics.borrow_watched(), applied))
     }
 
-    /// Waits for a change of leader. A leader that is not ready yet also wakes when an entry is applied.
+    /// Waits for a change of leader or of the suspension. A leader that is not ready yet also wakes when an entry is applied.
     pub(crate) async fn changed(&mut self) {
-        let waits_for_apply = self.is_leader() && self.ready_term().is_none();
+        let waits_for_apply = self.is_leader() && self.established_term().is_none();
         tokio::select! {
             biased;
             result = self.metrics.changed() => if result.is_err() {
                 // Consensus has stopped; nothing will change any more.
                 std::future::pending::<()>().await;
             },
+            // The sender lives in the state: the wait cannot fail.
+            _ = self.suspension.changed() => {}
             result = self.applied.changed(), if waits_for_apply => if result.is_err() {
                 std::future::pending::<()>().await;
             },

@@ -84,7 +84,8 @@ impl Proposer {
             // As in etcd, a command whose client has given up is not proposed any more.
             together.retain(|proposal| !proposal.reply.is_closed());
             while forwards.try_join_next().is_some() {}
-            if self.leadership.is_leader() {
+            // A suspended leader proposes nothing: a command can be derived from its damaged database.
+            if self.leadership.is_leader() && !self.state.is_suspended() {
                 self.propose(together, permit).await;
                 continue;
             }

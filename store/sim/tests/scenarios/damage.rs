@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use store_client::Error;
-use store_sim::cluster::CATCH_UP_ENTRIES;
+use store_sim::cluster::{CATCH_UP_ENTRIES, peer_url};
 
 use super::*;
 
@@ -81,6 +81,26 @@ async fn a_suspended_member_passes_on_the_entries_that_the_intact_one_needs_to_l
     }
     assert_eq!(get(&cluster, intact).await, Some(Bytes::from_static(b"newest")));
     put(&cluster, intact, "after").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_leader_expires_no_lease_and_changes_no_member() {
+    let (cluster, leading, other) = start_three(16).await;
+    wait_for_version(&cluster, version::NEWEST).await;
+    let running = cluster.running(leading).unwrap();
+    call(&running, running.store.lease_grant(pb::LeaseGrantRequest { ttl: 10, id: 7 })).await.unwrap();
+    // The lease expires before the transfer of the leadership, which begins one second after the suspension.
+    tokio::time::sleep(Duration::from_millis(9_500)).await;
+    running.member.suspend();
+    let (members, before) = (running.member.members(), running.member.status().last_index);
+    let update = call(&running, members.update(id(&cluster, other), vec![peer_url(9)]));
+    let before_transfer = async {
+        tokio::time::sleep(Duration::from_millis(900)).await;
+        running.member.status()
+    };
+    let (updated, status) = tokio::join!(update, before_transfer);
+    assert_eq!((status.is_leader, status.last_index), (true, before));
+    assert_eq!(updated, Ok(()), "the next leader makes the change");
 }
 
 #[tokio::test(start_paused = true)]

@@ -56,7 +56,7 @@ impl Replica {
     /// Only this member may have the newest entries, and it must then reject all other candidates. Its log is intact, so it leads
     /// until a quorum has these entries.
     async fn help_healthy_voter_to_lead(&self, timeouts_without_leader: &mut u32) {
-        if self.leadership.ready_term().is_some() {
+        if self.leadership.established_term().is_some() {
             self.transfer_leadership().await;
         }
         let is_blocked = self.leadership.leader_id().is_none() && self.has_healthy_voter().await;

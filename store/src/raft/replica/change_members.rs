@@ -112,7 +112,7 @@ impl Replica {
         let _one_at_a_time = timeout_at(deadline, self.changing_members.lock()).await.map_err(|_| Error::TIMEOUT)?;
         let begun = Instant::now();
         loop {
-            if !self.leadership.is_leader() {
+            if !self.may_change_members() {
                 return Err(Error::NOT_LEADER);
             }
             let confirmed = self.confirmed_since(begun);
@@ -141,6 +141,11 @@ impl Replica {
             }
             sleep(LEADER_POLL).await;
         }
+    }
+
+    /// True if this member leads and is not suspended. After a start, the membership can come from the database.
+    fn may_change_members(&self) -> bool {
+        self.leadership.is_leader() && !self.state.is_suspended()
     }
 
     /// Proposes the second entry of a change of the voters, if the first one is committed.
@@ -317,6 +322,9 @@ impl Replica {
 
     /// Promotes learners that have caught up, and completes a change whose leader was lost.
     async fn complete_member_changes(&self) {
+        if !self.may_change_members() {
+            return;
+        }
         self.end_alarms_of_removed_members().await;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (promotable, is_joint) = self.view(|view| (view.promotable(), view.is_joint()));

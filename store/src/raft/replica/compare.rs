@@ -1,6 +1,6 @@
 //! Compares the database with those of the other members, and repairs one that differs.
 //!
-//! A member with a damaged database is taken out of service: it rejects clients, does not lead, and goes on with the log. The
+//! A member with a damaged database is taken out of service: it rejects clients, proposes nothing, and goes on with the log. The
 //! leader sends it a snapshot, which replaces the whole database.
 
 use bytes::Bytes;
@@ -136,6 +136,8 @@ mod tests {
     use std::path::Path;
     use std::task::Poll;
     use std::time::Duration;
+    use store_client::Error;
+    use store_types::Operation;
 
     use crate::peer::{Handler, Method};
     use crate::raft::codec;
@@ -175,6 +177,19 @@ mod tests {
 
         let member = start(folder.path()).await;
         assert!(member.local_store().check_intact().is_err());
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_suspended_leader_is_not_ready_and_proposes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        let store = member.local_store();
+        let replica = store.replica();
+        assert!(replica.propose_as_leader(Operation::Noop).await.is_ok());
+        replica.suspend_until_restart();
+        assert_eq!(replica.propose_as_leader(Operation::Noop).await.err(), Some(Error::NOT_LEADER));
+        assert_eq!(replica.leadership().ready_term(), None);
         member.shut_down().await;
     }
 

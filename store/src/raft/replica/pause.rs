@@ -61,7 +61,8 @@ impl Replica {
             successor if self.leadership.is_leader() => {
                 self.set_checks_left(0);
                 let Some(successor) = successor else { return false };
-                return self.move_leader(successor).await.is_ok();
+                // A suspended leader transfers its leadership by itself.
+                return self.state.is_suspended() || self.move_leader(successor).await.is_ok();
             }
             Some(_) => self.set_checks_left(FAILED_CHECKS_MAX),
             None => self.set_checks_left(self.pause.checks_left.load(Ordering::SeqCst).saturating_sub(1)),
