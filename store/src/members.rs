@@ -117,7 +117,7 @@ impl Members {
     /// Moves the leadership to a member.
     ///
     /// # Errors
-    /// "bad leader transferee" for a learner; "unhealthy cluster" if the member does not respond.
+    /// "bad leader transferee" for a learner; "unhealthy cluster" if the member does not respond or is suspended.
     pub async fn lead(&self, id: u64) -> Result<()> {
         self.replica.change_members(MemberChange::Lead { id }).await.map(drop)
     }

@@ -104,6 +104,24 @@ async fn a_suspended_leader_expires_no_lease_and_changes_no_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_only_intact_voter_keeps_the_leadership_and_is_not_removed() {
+    let cluster = new_cluster(2, 16);
+    for member in 0..2 {
+        cluster.start(member).await.unwrap();
+    }
+    let intact = leader(&cluster).await;
+    let damaged = 1 - intact;
+    put(&cluster, intact, "before").await.unwrap();
+    cluster.running(damaged).unwrap().member.suspend();
+    let running = cluster.running(intact).unwrap();
+    let members = running.member.members();
+    assert_eq!(call(&running, members.remove(id(&cluster, intact))).await, Err(Error::UNHEALTHY));
+    assert_eq!(call(&running, members.lead(id(&cluster, damaged))).await, Err(Error::UNHEALTHY));
+    put(&cluster, intact, "after").await.unwrap();
+    call(&running, members.remove(id(&cluster, damaged))).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
     let (cluster, leading, damaged) = start_three(16).await;
     cluster.network.cut(id(&cluster, damaged), id(&cluster, leading));

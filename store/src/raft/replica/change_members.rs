@@ -111,6 +111,9 @@ impl Replica {
     async fn change_members_here(&self, change: &MemberChange, deadline: Instant) -> Result<Changed, Error> {
         let _one_at_a_time = timeout_at(deadline, self.changing_members.lock()).await.map_err(|_| Error::TIMEOUT)?;
         let begun = Instant::now();
+        if self.may_change_members() && self.are_suspended(&self.successors(change)).await {
+            return Err(Error::UNHEALTHY);
+        }
         loop {
             if !self.may_change_members() {
                 return Err(Error::NOT_LEADER);
@@ -146,6 +149,19 @@ impl Replica {
     /// True if this member leads and is not suspended. After a start, the membership can come from the database.
     fn may_change_members(&self) -> bool {
         self.leadership.is_leader() && !self.state.is_suspended()
+    }
+
+    /// The voters of which one must lead instead of this member after a change. Empty if this one remains the leader.
+    fn successors(&self, change: &MemberChange) -> Vec<Target> {
+        let own = self.identity.member_id;
+        let is_successor = |voter: u64| match change {
+            MemberChange::Lead { id } => *id == voter,
+            MemberChange::Remove { id } => *id == own,
+            _ => false,
+        };
+        let mut members = self.members();
+        members.retain(|(id, _, is_learner)| *id != own && !is_learner && is_successor(*id));
+        members.into_iter().map(|(id, node, _)| Target { id, urls: node.peer_urls }).collect()
     }
 
     /// Proposes the second entry of a change of the voters, if the first one is committed.
@@ -214,7 +230,8 @@ impl Replica {
     /// Moves the leadership from this member to another one, as etcd does.
     ///
     /// # Errors
-    /// "not leader"; "bad leader transferee" if the other one is no voter; "unhealthy cluster" if it does not respond.
+    /// "not leader"; "bad leader transferee" if the other one is no voter; "unhealthy cluster" if it does not respond or is
+    /// suspended.
     pub(crate) async fn move_leader(&self, id: u64) -> Result<(), Error> {
         self.change_members_here(&MemberChange::Lead { id }, Instant::now() + REQUEST_TIMEOUT).await.map(drop)
     }

@@ -18,6 +18,8 @@ use crate::state::Piece;
 
 /// How long another member may take to hash a part of its database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long another member may take to report if it is suspended.
+const SUSPENSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A question to another member.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +28,8 @@ enum Question {
     Hash { from: (i64, i64), to: (i64, i64), compacted: i64 },
     /// Reports to the member that its database is damaged.
     Suspend,
+    /// The response is [`Finding::Damaged`] if the member is suspended. Older releases reject this question.
+    IsSuspended,
 }
 
 /// A member's response to a comparison.
@@ -58,6 +62,18 @@ impl Replica {
         .await
     }
 
+    /// True if some of these members respond, and all that do are suspended.
+    pub(super) async fn are_suspended(&self, members: &[Target]) -> bool {
+        let question = codec::encode(&Question::IsSuspended);
+        let mut calls = Vec::new();
+        for member in members {
+            calls.push(self.transport.call(member, Method::Compare, question.clone(), SUSPENSION_TIMEOUT));
+        }
+        let replies = join_all(calls).await;
+        let findings: Vec<Finding> = replies.iter().flatten().filter_map(|reply| codec::decode(reply).ok()).collect();
+        !findings.is_empty() && findings.iter().all(|finding| *finding == Finding::Damaged)
+    }
+
     /// Handles the leader's request for a comparison.
     pub(super) async fn handle_compare(&self, request: &Bytes) -> Result<Bytes, String> {
         let question: Question = codec::decode(request).map_err(|error| error.to_string())?;
@@ -66,7 +82,8 @@ impl Replica {
                 self.suspend();
                 Finding::Damaged
             }
-            Question::Hash { .. } if self.state.is_suspended() => Finding::Damaged,
+            Question::Hash { .. } | Question::IsSuspended if self.state.is_suspended() => Finding::Damaged,
+            Question::IsSuspended => Finding::Unknown,
             Question::Hash { from, to, compacted } => {
                 let (from, to) = (Revision::new(from.0, from.1), Revision::new(to.0, to.1));
                 let (state, piece) = (Arc::clone(&self.state), Piece { from, to, compacted, is_last: false });
