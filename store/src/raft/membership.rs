@@ -50,11 +50,12 @@ impl MemberChange {
         }
     }
 
-    /// True if a repeated change fails with this error because its first attempt succeeded.
-    pub(super) fn was_applied(&self, error: &Error) -> bool {
+    /// True if a repeated change fails with this error because its first attempt succeeded. `was_learner` describes the member
+    /// before that attempt, and is `None` if it was unknown.
+    pub(super) fn was_applied(&self, error: &Error, was_learner: Option<bool>) -> bool {
         match self {
-            Self::Remove { .. } => *error == Error::MEMBER_NOT_FOUND,
-            Self::Promote { .. } => *error == Error::MEMBER_NOT_LEARNER,
+            Self::Remove { .. } => was_learner.is_some() && *error == Error::MEMBER_NOT_FOUND,
+            Self::Promote { .. } => was_learner == Some(true) && *error == Error::MEMBER_NOT_LEARNER,
             _ => false,
         }
     }

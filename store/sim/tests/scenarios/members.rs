@@ -1,5 +1,6 @@
 //! Changes of the members at moments that cannot be chosen in a real cluster.
 
+use store_client::Error;
 use store_sim::cluster::{Role, peer_url};
 
 use super::*;
@@ -216,4 +217,26 @@ async fn a_replacement_joins_although_a_member_lists_its_predecessor() {
 
     cluster.start(added).await.unwrap();
     assert_ne!(id(&cluster, added), removed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_change_fails_also_if_it_has_to_wait_for_a_leader() {
+    let cluster = new_cluster(3, 29);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    leader(&cluster).await;
+    put(&cluster, 0, "ready").await.unwrap();
+    let voter = id(&cluster, 1);
+    (0..3).for_each(|member| cluster.crash(member));
+    cluster.start(0).await.unwrap();
+    let running = cluster.running(0).unwrap();
+    let members = running.member.members();
+    let quorum = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        cluster.start(1).await.unwrap();
+    };
+    let (removed, promoted, ()) =
+        tokio::join!(call(&running, members.remove(1234)), call(&running, members.promote(voter)), quorum);
+    assert_eq!((removed, promoted), (Err(Error::MEMBER_NOT_FOUND), Err(Error::MEMBER_NOT_LEARNER)));
 }

@@ -56,6 +56,8 @@ impl Replica {
             }
             sleep(LEADER_POLL).await;
         }
+        let member = self.members().into_iter().find(|(id, ..)| *id == change.member());
+        let was_learner = member.map(|(.., is_learner)| is_learner);
         let mut is_repeated = false;
         loop {
             let outcome = match self.leadership.leader() {
@@ -68,7 +70,7 @@ impl Replica {
                     applied.map_err(|_| Error::TIMEOUT)?;
                     return self.wait_membership_reported(changed.index, deadline).await.map(|()| changed.id);
                 }
-                Err(error) if is_repeated && change.was_applied(&error) => return Ok(change.member()),
+                Err(error) if is_repeated && change.was_applied(&error, was_learner) => return Ok(change.member()),
                 Err(error) if error != Error::NOT_LEADER => return Err(error),
                 Err(_) if Instant::now() >= deadline => return Err(Error::TIMEOUT),
                 // A leader that stepped down may have begun with the change.
