@@ -293,6 +293,37 @@ async fn one_member_goes_on_alone_when_the_quorum_is_lost() {
     assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
 }
 
+/// The steps that ARCHITECTURE.md gives for this case.
+#[tokio::test]
+async fn two_voters_recover_from_a_mistyped_peer_url_with_a_reset() {
+    const MISTYPED: &str = "http://mistyped:2380";
+    let mut cluster = Cluster::of(1, |config| config.election_timeout = LIMIT);
+    cluster.start_member(0).await;
+    let other = cluster.join_member(0).await;
+    cluster.until_voters(2).await;
+    put_at(&cluster.client(0), "key", "value").await;
+    // This network delivers by id, so the wrong URL alone has no effect.
+    cluster.net.cut(cluster.id(other));
+    let members = cluster.member(0).members();
+    let is_proposed = || async { members.peer_urls().iter().any(|(_, urls)| *urls == [MISTYPED]).then_some(()) };
+    tokio::select! {
+        biased;
+        updated = members.update(cluster.id(other), vec![MISTYPED.to_owned()]) => panic!("the update ended: {updated:?}"),
+        () = eventually("the update is in the log", is_proposed) => {}
+    }
+    drop(members);
+
+    for index in [other, 0] {
+        cluster.stop_member(index).await;
+    }
+    store::backup::keep_one_member(cluster.directory(0)).await.unwrap();
+    cluster.start_member(0).await;
+    cluster.join_member(0).await;
+    cluster.until_voters(2).await;
+    assert_eq!(cluster.client(0).range(get("key")).await.unwrap().kvs[0].value, "value");
+    put_at(&cluster.client(0), "key", "after").await;
+}
+
 /// Returns a stopped cluster, and its former leader, which has its own removal in its log.
 async fn stop_after_the_removal_of_the_leader() -> (Cluster, usize) {
     let mut cluster = Cluster::start(|_| {}).await;
