@@ -229,10 +229,13 @@ mod tests {
             while state.has_damage_mark_failed() {
                 suspension.changed().await.unwrap();
             }
+            // No event reports the end of the write.
+            while !obstacle.with_extension("").exists() {
+                tokio::task::yield_now().await;
+            }
         };
         tokio::time::timeout(Duration::from_secs(20), retried).await.expect("the write is not retried");
         member.shut_down().await;
-        assert!(obstacle.with_extension("").exists());
     }
 
     #[tokio::test]
