@@ -37,6 +37,8 @@ pub(crate) struct Leadership {
     contact: Contact,
     election_timeout: Duration,
     lost: watch::Sender<bool>,
+    /// [`Self::established_term`] when [`Self::changed`] last returned.
+    reported_term: Option<u64>,
 }
 
 /// Time of the last message from the leader, or of the election of this member.
@@ -65,6 +67,7 @@ impl Leadership {
             contact: Contact::default(),
             election_timeout,
             lost: watch::Sender::new(false),
+            reported_term: None,
         }
     }
 
@@ -172,9 +175,11 @@ impl Leadership {
         self.state.applied().is_some_and(|applied| has_newest_state(&self.metrics.borrow_watched(), applied))
     }
 
-    /// Waits for a change of leader or of the suspension. A leader that is not ready yet also wakes when an entry is applied.
+    /// Waits for a change of leader or of the suspension. A leader also wakes when an entry is applied, until a call has returned
+    /// with its term established.
     pub(crate) async fn changed(&mut self) {
-        let waits_for_apply = self.is_leader() && self.established_term().is_none();
+        // The current `established_term` cannot decide this: another thread may have applied the entry since the caller read it.
+        let waits_for_apply = self.is_leader() && self.reported_term != Some(self.term());
         tokio::select! {
             biased;
             result = self.metrics.changed() => if result.is_err() {
@@ -187,6 +192,7 @@ impl Leadership {
                 std::future::pending::<()>().await;
             },
         }
+        self.reported_term = self.established_term();
     }
 }
 
@@ -210,7 +216,51 @@ fn is_only_voter(metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>) -> 
 mod tests {
     use super::super::types::{Membership, Node, StoredMembership, Vote};
     use super::*;
+    use futures::FutureExt;
+    use openraft::type_config::TypeConfigExt;
     use std::collections::{BTreeMap, BTreeSet};
+
+    #[tokio::test]
+    async fn a_leader_that_becomes_ready_just_before_the_wait_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let membership = Membership::new_with_defaults(vec![BTreeSet::from([1])], 1..=1);
+        let membership = Arc::new(StoredMembership::new(None, membership));
+        let (_metrics, metrics) = TypeConfig::watch_channel(openraft::metrics::RaftServerMetrics::<TypeConfig> {
+            id: 1,
+            vote: Vote::new_committed(2, 1),
+            state: ServerState::Leader,
+            current_leader: Some(1),
+            membership_config: Arc::clone(&membership),
+            committed_membership_config: membership,
+        });
+        let (_data_metrics, data_metrics) =
+            TypeConfig::watch_channel(openraft::metrics::RaftDataMetrics::<TypeConfig>::default());
+        let mut leadership = Leadership {
+            metrics,
+            data_metrics,
+            state: Arc::clone(&state),
+            applied: state.subscribe_applied(),
+            suspension: state.subscribe_suspension(),
+            contact: Contact::default(),
+            election_timeout: Duration::from_secs(1),
+            lost: watch::Sender::new(false),
+            reported_term: None,
+        };
+        let apply = |term: u64, index: u64| {
+            state.apply_without_commands(LogId::new_term_index(term, index), None).unwrap();
+            state.publish_applied();
+        };
+        apply(1, 1);
+        assert!(leadership.changed().now_or_never().is_some());
+        assert_eq!(leadership.ready_term(), None);
+        apply(2, 2);
+        assert!(leadership.changed().now_or_never().is_some(), "the caller has not seen that the leader is ready");
+        assert_eq!(leadership.ready_term(), Some(2));
+        apply(2, 3);
+        assert!(leadership.changed().now_or_never().is_none(), "further entries are no change");
+    }
 
     #[test]
     fn the_only_voter_needs_a_read_index_while_another_member_can_be_ahead() {
