@@ -235,9 +235,11 @@ impl Session {
                 if !selected.is_empty() {
                     watch.silent = false;
                 }
-                match self.respond(id, selected) {
-                    Ok(()) => self.group.push_ready(id),
-                    Err(error) => self.fail(&error),
+                if !watch.watcher.is_at_end() {
+                    self.group.push_ready(id);
+                }
+                if let Err(error) = self.respond(id, selected) {
+                    self.fail(&error);
                 }
             }
             Err(error) => self.fail(&error),

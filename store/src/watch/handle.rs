@@ -324,6 +324,30 @@ mod tests {
         });
     }
 
+    #[tokio::test]
+    async fn writes_to_other_keys_between_its_steps_do_not_keep_a_watcher_busy() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let write = |index: u64, key: &'static str| {
+            let operation = Operation::Put(PutRequest { key: key.into(), ..Default::default() });
+            let applied = state.apply(LogId::new_term_index(1, index), &[Command { time_unix_ms: 0, operation }]);
+            state.hub().announce(applied.unwrap().changes);
+        };
+        let group = Arc::new(WatcherGroup::default());
+        let request = WatchCreateRequest { key: "k".into(), ..Default::default() };
+        let (mut watcher, _) = Watcher::open(&state, &request, 7, &group);
+        for index in [1, 3] {
+            write(index, "k");
+            assert_eq!((group.pop_ready(), group.pop_ready()), (Some(7), None));
+            let Ok(Step::Selected(selected)) = watcher.step().await else { panic!("no changes at entry {index}") };
+            assert_eq!(selected.len(), 1);
+            write(index + 1, "other");
+            assert_eq!(Watcher::synced(state.hub(), [&watcher]), Some(state.revision()));
+            assert!(matches!(watcher.step().await, Ok(Step::AtEnd)));
+        }
+    }
+
     /// Writes `count` values of 1 MiB to another key, and then the key `k`.
     fn write_other_values_first(state: &State, count: usize) {
         let other = PutRequest { key: "other".into(), value: vec![0; 1 << 20].into(), ..Default::default() };

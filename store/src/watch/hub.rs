@@ -59,7 +59,8 @@ pub(super) struct Subscription {
     /// Id of the watcher within its group.
     tag: i64,
     group: Arc<WatcherGroup>,
-    /// First announced revision that matches and was not read yet; 0 for none.
+    /// First matching revision since the watcher was at the end; 0 for none. It stays set until the watcher is at the end again, so
+    /// that changes do not queue the watcher a second time.
     pending: AtomicI64,
 }
 
@@ -193,12 +194,7 @@ impl Hub {
         bytes_max: usize,
     ) -> NextChanges {
         let mut inner = self.inner.lock();
-        if let Some(subscription) = inner.behind.remove(&subscription.number) {
-            inner.insert(subscription);
-        }
-        if next > inner.announced {
-            // Pending revisions are below `next`, so the watcher has read them.
-            subscription.pending.store(0, Ordering::Relaxed);
+        if inner.reach_end(subscription, next) {
             return NextChanges::AtEnd { announced: inner.announced };
         }
         let first = inner.announced - inner.history.len() as i64 + 1;
@@ -217,19 +213,15 @@ impl Hub {
         NextChanges::Recent { changes, next }
     }
 
-    /// Returns and clears the first revision that matched since the last call; 0 for none. After any other result, the caller must call
-    /// [`Self::next_changes`], or further changes may not be marked.
-    pub(super) fn take_pending(&self, subscription: &Subscription) -> i64 {
-        subscription.pending.swap(0, Ordering::AcqRel)
+    /// True if a watcher at `next` has read all announced revisions. The next matching change then queues it again.
+    pub(super) fn reach_end(&self, subscription: &Subscription, next: i64) -> bool {
+        self.inner.lock().reach_end(subscription, next)
     }
 
     /// The announced revision, if none of `subscriptions` has anything pending.
     pub(super) fn idle_at<'a>(&self, subscriptions: impl IntoIterator<Item = &'a Subscription>) -> Option<i64> {
         let inner = self.inner.lock();
-        subscriptions
-            .into_iter()
-            .all(|subscription| subscription.pending.load(Ordering::Acquire) == 0)
-            .then_some(inner.announced)
+        subscriptions.into_iter().all(|subscription| subscription.pending() == 0).then_some(inner.announced)
     }
 
     /// Wakes the task that serves a watcher when `revision` has been announced.
@@ -271,6 +263,18 @@ impl Inner {
                 self.ranges.remove(&subscription.number);
             }
         }
+    }
+
+    fn reach_end(&mut self, subscription: &Subscription, next: i64) -> bool {
+        if let Some(subscription) = self.behind.remove(&subscription.number) {
+            self.insert(subscription);
+        }
+        let is_at_end = next > self.announced;
+        if is_at_end {
+            // Pending revisions are below `next`, so the watcher has read them.
+            subscription.pending.store(0, Ordering::Relaxed);
+        }
+        is_at_end
     }
 
     fn mark(&mut self, change: &Change, woken: &mut Vec<Arc<WatcherGroup>>) {
@@ -316,6 +320,10 @@ impl Inner {
 impl Subscription {
     pub(super) fn range(&self) -> &KeyRange {
         &self.range
+    }
+
+    pub(super) fn pending(&self) -> i64 {
+        self.pending.load(Ordering::Acquire)
     }
 
     /// Notes that `revision` matches; true if the owner has to be woken.
@@ -386,7 +394,8 @@ mod tests {
             let event = Event { kv: Some(KeyValue { key: key.clone(), ..Default::default() }), ..Default::default() };
             hub.announce(vec![Change { revision: Revision::new(revision, 0), event, previous: None }]);
             for one in &subscriptions {
-                assert_eq!(hub.take_pending(one) != 0, one.range.contains(key), "{key:?} in {:?}", one.range);
+                assert_eq!(one.pending() != 0, one.range.contains(key), "{key:?} in {:?}", one.range);
+                assert!(hub.reach_end(one, revision + 1));
             }
         }
         for one in &subscriptions {
@@ -405,7 +414,7 @@ mod tests {
         assert!(hub.inner.lock().ranges.is_empty());
         let event = Event { kv: Some(KeyValue { key, ..Default::default() }), ..Default::default() };
         hub.announce(vec![Change { revision: Revision::new(2, 0), event, previous: None }]);
-        assert_eq!(subscriptions.map(|one| hub.take_pending(&one)), [2, 2]);
+        assert_eq!(subscriptions.map(|one| one.pending()), [2, 2]);
     }
 
     #[test]
@@ -423,10 +432,11 @@ mod tests {
             assert!(hub.inner.lock().ranges.is_empty());
             assert_eq!(hub.watchers(), (1, 1));
 
-            assert_eq!(hub.take_pending(&subscription), 2);
+            assert_eq!(subscription.pending(), 2);
             assert!(matches!(hub.next_changes(&subscription, 2, 10, usize::MAX), NextChanges::Recent { next: 5, .. }));
+            assert!(hub.reach_end(&subscription, 5));
             (5..7).for_each(announce);
-            assert_eq!(hub.take_pending(&subscription), 5);
+            assert_eq!(subscription.pending(), 5);
             hub.unregister(&subscription);
             assert_eq!(hub.watchers(), (0, 0));
         }

@@ -51,7 +51,7 @@ pub(crate) struct Selected {
 
 /// Result of one step through the history.
 pub(crate) enum Step {
-    /// Matching changes, maybe none, of whole revisions in order. There may be more.
+    /// Matching changes, maybe none, of whole revisions in order. There is more unless [`Watcher::is_at_end`].
     Selected(Vec<Selected>),
     /// Everything up to the announced revision was delivered.
     AtEnd,
@@ -119,6 +119,11 @@ impl Watcher {
         self.with_previous
     }
 
+    /// True if the last step reached the end of the history. The hub then queues the watcher at the next matching change.
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.at_end
+    }
+
     /// The compacted revision, if the watch starts below it.
     pub(crate) fn compacted_at_start(&self) -> Option<i64> {
         let compacted = self.state.compacted_revision();
@@ -138,7 +143,7 @@ impl Watcher {
             self.state.wait_intact().await;
         }
         if self.at_end {
-            match self.hub().take_pending(&self.subscription) {
+            match self.subscription.pending() {
                 0 => return Ok(Step::AtEnd),
                 pending => self.next = self.next.max(pending),
             }
@@ -153,6 +158,8 @@ impl Watcher {
             NextChanges::Recent { changes, next } => {
                 let mut selected: Vec<_> = changes.into_iter().filter_map(|changes| self.select(changes)).collect();
                 self.next = if self.with_previous { load_previous(&self.state, &mut selected, next)? } else { next };
+                // Not left to the next step: on a busy store, there can be a new revision whenever the watcher has its turn.
+                self.at_end = self.hub().reach_end(&self.subscription, self.next);
                 Ok(Step::Selected(selected))
             }
             NextChanges::Older { upto } => self.step_in_backend(upto).await,
