@@ -14,10 +14,6 @@ use super::{Step, Watcher, WatcherGroup, range_error};
 use crate::probe::{Bug, planted};
 use crate::state::State;
 
-/// Consecutive steps without a matching change, after which the task yields. With a yield after each of them, a watch on a busy store
-/// might never reach the end of the history, where it reports progress.
-const EMPTY_STEPS_MAX: usize = 8;
-
 struct LocalWatch {
     state: Arc<State>,
     watcher: Watcher,
@@ -72,7 +68,6 @@ pub(crate) fn open(
 
 impl LocalWatch {
     async fn next(&mut self) -> Option<WatchEvent> {
-        let mut empty_steps = 0;
         loop {
             if let Some(event) = self.ready.pop_front() {
                 self.postpone_notify();
@@ -95,11 +90,6 @@ impl LocalWatch {
                     }
                     let bytes = self.ready.iter().skip(1).map(WatchEvent::memory_bytes).sum();
                     self.buffered_bytes.store(bytes, Ordering::Relaxed);
-                    empty_steps += usize::from(self.ready.is_empty());
-                    if empty_steps == EMPTY_STEPS_MAX {
-                        empty_steps = 0;
-                        tokio::task::yield_now().await;
-                    }
                 }
                 Ok(Step::Compacted(compacted)) => self.end_compacted(compacted),
                 Ok(Step::AtEnd) if (self.is_paused)() => return None,
@@ -107,7 +97,6 @@ impl LocalWatch {
                     if let Some(revision) = self.progress_due() {
                         return Some(WatchEvent::Progress { revision });
                     }
-                    empty_steps = 0;
                     self.wait().await;
                 }
                 Err(error) => self.end_failed(&error),
@@ -370,6 +359,24 @@ mod tests {
             let Ok(Step::Selected(selected)) = watcher.step().await else { panic!("the history has ended") };
             assert_eq!(selected.len(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_watchers_of_a_stream_yield_while_they_skip_recent_history() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let group = Arc::new(WatcherGroup::default());
+        let request = WatchCreateRequest { key: "unchanged".into(), ..Default::default() };
+        let mut watchers: Vec<Watcher> = (0..20).map(|tag| Watcher::open(&state, &request, tag, &group).0).collect();
+        write_other_values_first(&state, 0);
+        let mut turns = Box::pin(async {
+            for watcher in &mut watchers {
+                assert!(matches!(watcher.step().await, Ok(Step::Selected(_))));
+            }
+        });
+        assert!(futures::poll!(turns.as_mut()).is_pending());
+        turns.await;
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use store_mvcc::Change;
 use store_types::KeyRange;
 use tokio::sync::Notify;
@@ -22,6 +22,8 @@ const HISTORY_REVISIONS_MAX: usize = 65_536;
 const DIRECTORY_DEPTH_MAX: usize = 16;
 /// Concurrent reads of older history per queue; further ones wait. Any user of an API server can open thousands of such watches.
 const OLDER_READS_MAX: usize = 8;
+/// Steps without a matching change, by all watchers of a group, after which its task yields.
+const EMPTY_STEPS_MAX: usize = 8;
 
 /// Announces changes to watchers.
 #[derive(Default)]
@@ -69,6 +71,7 @@ pub(super) struct Subscription {
 pub(crate) struct WatcherGroup {
     ready: Mutex<VecDeque<i64>>,
     notify: Notify,
+    empty_steps: AtomicUsize,
 }
 
 impl WatcherGroup {
@@ -324,6 +327,11 @@ impl Subscription {
 
     pub(super) fn pending(&self) -> i64 {
         self.pending.load(Ordering::Acquire)
+    }
+
+    /// Counts a step without a matching change; true if the task must yield. Such steps never wait for the client.
+    pub(super) fn count_empty_step(&self) -> bool {
+        self.group.empty_steps.fetch_add(1, Ordering::Relaxed) % EMPTY_STEPS_MAX == EMPTY_STEPS_MAX - 1
     }
 
     /// Notes that `revision` matches; true if the owner has to be woken.

@@ -160,6 +160,9 @@ impl Watcher {
                 self.next = if self.with_previous { load_previous(&self.state, &mut selected, next)? } else { next };
                 // Not left to the next step: on a busy store, there can be a new revision whenever the watcher has its turn.
                 self.at_end = self.hub().reach_end(&self.subscription, self.next);
+                if selected.is_empty() && self.subscription.count_empty_step() {
+                    tokio::task::yield_now().await;
+                }
                 Ok(Step::Selected(selected))
             }
             NextChanges::Older { upto } => self.step_in_backend(upto).await,
