@@ -4,7 +4,7 @@
 mod generate;
 mod release;
 
-use crate::objects::{is_finished, is_terminating, node_name, uid};
+use crate::objects::{controller_of, is_finished, is_terminating, node_name, uid};
 use crate::{Context, Informers};
 use api_client::devices::claims_of_pod;
 use api_client::worker;
@@ -67,8 +67,19 @@ fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
         }
         pod_keys.add(key);
     });
-    let keys = claims.clone();
-    context.informers.resource_claims.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
+    let (pod_keys, claim_keys, known) = (pods.clone(), claims.clone(), Arc::clone(&context.informers.pods));
+    context.informers.resource_claims.on_change(move |delta| {
+        let key = Key::of(delta.object().as_ref());
+        // A pod that has lost its generated claim gets a new one.
+        let [old, new] = delta.states().map(|state| state.and_then(|claim| controller_of(&claim.metadata)));
+        if old != new
+            && let Some(owner) = old.filter(|owner| owner.kind == "Pod")
+            && let Some(pod) = known.index().existing_key(&key.namespace, &owner.name)
+        {
+            pod_keys.add(pod);
+        }
+        claim_keys.add(key);
+    });
     (pods, claims)
 }
 
@@ -144,5 +155,20 @@ mod tests {
         let spec = json!({"resourceClaims": [{"name": "x", "resourceClaimName": "missing"}]});
         context.informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})));
         assert!(claims.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_pod_is_queued_when_its_generated_claim_is_deleted() {
+        let context = context(&Server::default().client());
+        let (pods, _) = follow(&context);
+        let spec = json!({"resourceClaims": [{"name": "x", "resourceClaimTemplateName": "t"}]});
+        context.informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})));
+        pods.done(&pods.next().await);
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true});
+        let claim = json!({"metadata": {"name": "c", "namespace": "a", "ownerReferences": [owner]}, "spec": {}});
+        context.informers.resource_claims.apply(typed(claim));
+        assert!(pods.is_empty());
+        context.informers.resource_claims.delete(&Key::new("a", "c"));
+        assert_eq!(pods.len(), 1);
     }
 }
