@@ -30,14 +30,11 @@ pub fn start(context: &Context) {
     });
     let (keys, pods) = (queue.clone(), Arc::clone(&context.informers.pods));
     context.informers.claims.on_change(move |delta| {
-        // The claim of an existing pod is created again.
-        if let Delta::Deleted(claim) = delta
-            && let Some(owner) = crate::objects::controller_of(&claim.metadata).filter(|owner| owner.kind == "Pod")
-        {
-            let key = Key::new(claim.metadata.namespace.as_deref().unwrap_or_default(), owner.name.as_str());
-            if pods.index().get(&key).is_some() {
-                keys.add(key);
-            }
+        // The claim of an existing pod is created again. Its name is `POD-VOLUME`, and it may have had another owner or none.
+        if let Delta::Deleted(claim) = delta {
+            let Key { namespace, name } = Key::of(claim.as_ref());
+            let prefixes = name.match_indices('-').map(|(end, _)| &name[..end]);
+            prefixes.filter_map(|pod| pods.index().existing_key(&namespace, pod)).for_each(|key| keys.add(key));
         }
     });
     let controller = Arc::new(Controller {
@@ -117,6 +114,7 @@ mod tests {
     use crate::testing;
     use api_client::testing::Server;
     use serde_json::json;
+    use std::time::Duration;
 
     // proves: CT-30
     #[tokio::test]
@@ -145,5 +143,21 @@ mod tests {
         context.informers.claims.apply(serde_json::from_value(claim).unwrap());
         let error = controller.reconcile(&key).await.unwrap_err();
         assert_eq!(error, "ephemeral volume cache: PVC a/p-cache was not created for pod a/p (pod is not owner)");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_gets_its_claim_when_a_foreign_one_with_that_name_is_deleted() {
+        let server = Server::default();
+        let context = testing::context(&server.client());
+        let (pods, claims) = (&context.informers.pods, &context.informers.claims);
+        let spec = json!({"volumes": [{"name": "c-d", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]});
+        pods.apply(testing::typed(json!({"metadata": {"name": "a-b", "namespace": "n", "uid": "u"}, "spec": spec})));
+        claims.apply(testing::typed(json!({"metadata": {"name": "a-b-c-d", "namespace": "n"}})));
+        start(&context);
+        // The next retry is then due in a minute.
+        tokio::time::sleep(Duration::from_secs(100)).await;
+        claims.delete(&Key::new("n", "a-b-c-d"));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(server.writes(), ["POST /api/v1/namespaces/n/persistentvolumeclaims"]);
     }
 }
