@@ -11,4 +11,4 @@ mod topology;
 mod tests;
 
 pub use controller::start;
-pub(crate) use controller::{carry_out, slices_of};
+pub(crate) use controller::{carry_out, queue_on_slice_change, slices_of};

@@ -7,13 +7,13 @@ use crate::objects::{error_message, is_namespace_terminating, is_terminating, na
 use crate::trigger_time::{Tracker, set_trigger_time};
 use crate::{Context, Informers};
 use api_client::events::Level;
-use api_client::slices::has_endpoints;
+use api_client::slices::{has_endpoints, service_of};
 use api_client::worker::{self, Next};
 use api_client::{Informer, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{DeleteParams, PostParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -40,16 +40,7 @@ pub fn start(context: &Context) {
     let informers = &context.informers;
     let queue: Queue<Key> = Queue::with_backoff_max("endpointslice", BACKOFF_MAX);
     queue_on_change(context, &queue);
-    let keys = queue.clone();
-    informers.endpoint_slices.on_change(move |delta| {
-        let meta = &delta.object().metadata;
-        let label = |key: &str| meta.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
-        if label(MANAGED_BY) == Some(MANAGER)
-            && let Some(service) = label(SERVICE_NAME)
-        {
-            keys.add(Key::new(meta.namespace.clone().unwrap_or_default(), service));
-        }
-    });
+    queue_on_slice_change(&informers.endpoint_slices, MANAGER, &queue);
     let controller = Arc::new(Controller {
         client: (context.client_for)(NAME),
         recorder: context.recorder.named(COMPONENT),
@@ -253,4 +244,14 @@ pub(crate) fn slices_of(slices: &Informer<EndpointSlice>, service: &Key, manager
     let labels = [(SERVICE_NAME, service.name.as_str()), (MANAGED_BY, manager)];
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     slices.index().labelled(&service.namespace, &labels)
+}
+
+/// Queues the Service of each changed slice of the controller `manager`, also if the slice has lost these labels.
+pub(crate) fn queue_on_slice_change(slices: &Informer<EndpointSlice>, manager: &'static str, queue: &Queue<Key>) {
+    let keys = queue.clone();
+    slices.on_change(move |delta| {
+        let states = delta.states().into_iter().flatten();
+        let managed = states.filter(|slice| slice.labels().get(MANAGED_BY).is_some_and(|label| label == manager));
+        managed.filter_map(service_of).for_each(|key| keys.add(key));
+    });
 }

@@ -2,15 +2,14 @@
 
 use super::plan::{self, ADDRESSES_MAX, MANAGER};
 use crate::Context;
-use crate::endpointslice::plan::{MANAGED_BY, Plan, SERVICE_NAME};
-use crate::endpointslice::{carry_out, slices_of};
+use crate::endpointslice::plan::Plan;
+use crate::endpointslice::{carry_out, queue_on_slice_change, slices_of};
 use crate::objects::name;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::Endpoints;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +30,7 @@ pub fn start(context: &Context) {
     context.informers.services.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
     let keys = queue.clone();
     context.informers.endpoints.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
-    let keys = queue.clone();
-    context.informers.endpoint_slices.on_change(move |delta| {
-        if let Some(key) = mirrored(&delta.object().metadata) {
-            keys.add(key);
-        }
-    });
+    queue_on_slice_change(&context.informers.endpoint_slices, MANAGER, &queue);
     let (client, recorder) = ((context.client_for)(NAME), context.recorder.named(COMPONENT));
     let informers = Arc::clone(&context.informers);
     let writes = Arc::new(Writes::new(&informers.endpoint_slices));
@@ -64,13 +58,6 @@ pub fn start(context: &Context) {
             carry_out(&api, plan, |slice| writes.record(&key, slice)).await.map(|()| Next::Wait)
         }
     });
-}
-
-/// Key of the Endpoints that a slice mirrors, or `None` if this controller does not manage the slice.
-fn mirrored(slice: &ObjectMeta) -> Option<Key> {
-    let label = |key: &str| slice.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
-    let service = label(SERVICE_NAME).filter(|_| label(MANAGED_BY) == Some(MANAGER))?;
-    Some(Key::new(slice.namespace.clone().unwrap_or_default(), service))
 }
 
 fn report_skipped(recorder: &Recorder, endpoints: &Endpoints, mirror: &plan::Mirror) {

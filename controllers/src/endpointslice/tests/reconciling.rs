@@ -8,7 +8,7 @@ use api_client::testing::Server;
 use k8s_openapi::api::core::v1::{Node, Service};
 use kube::Client;
 use kube::client::Body;
-use serde_json::json;
+use serde_json::{Value, json};
 use tower::ServiceExt;
 
 struct Cluster {
@@ -50,6 +50,14 @@ impl Cluster {
             self.context.informers.endpoint_slices.apply(typed(slice));
         }
         (hints, events)
+    }
+
+    /// Waits until the controller has seen its writes and has no timer left. Returns path and content of the first slice.
+    async fn settle(&self) -> (String, Value) {
+        for _ in 0..3 {
+            self.outcome().await;
+        }
+        self.server.objects().remove(0)
     }
 }
 
@@ -184,4 +192,16 @@ async fn other_tasks_run_while_a_service_selects_pods_with_many_labels() {
     let endpoints = slice["endpoints"].as_array().unwrap();
     assert_eq!(endpoints.len(), 64);
     assert!(endpoints.iter().all(|endpoint| endpoint["targetRef"]["name"] != "p64"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slice_that_gets_another_service_or_manager_is_replaced() {
+    for label in ["kubernetes.io/service-name", "endpointslice.kubernetes.io/managed-by"] {
+        let cluster = Cluster::start(service(), "a");
+        let (path, mut slice) = cluster.settle().await;
+        slice["metadata"]["labels"][label] = json!("other");
+        cluster.server.put(&path, slice);
+        cluster.settle().await;
+        assert_eq!(cluster.server.objects().len(), 2, "{label}");
+    }
 }
