@@ -1,7 +1,7 @@
 //! Watches Services, pods, nodes and slices, and carries out the plan.
 
 use super::plan::{self, Groups, MANAGED_BY, MANAGER, SERVICE_NAME};
-use super::selection::{pods_of, queue_on_change};
+use super::selection::{pods_of, queue_on_change, queue_on_zone_change};
 use super::topology::{self, Shares};
 use crate::objects::{error_message, is_namespace_terminating, is_terminating, name, node_name};
 use crate::trigger_time::{Tracker, set_trigger_time};
@@ -40,6 +40,7 @@ pub fn start(context: &Context) {
     let informers = &context.informers;
     let queue: Queue<Key> = Queue::with_backoff_max("endpointslice", BACKOFF_MAX);
     queue_on_change(context, &queue);
+    queue_on_zone_change(context, &queue);
     queue_on_slice_change(&informers.endpoint_slices, MANAGER, &queue);
     let controller = Arc::new(Controller {
         client: (context.client_for)(NAME),

@@ -1,11 +1,14 @@
 //! Finds the pods that a Service selects, and the Services that select a pod.
 
+use super::topology::zone;
 use crate::Context;
 use crate::objects::{Labels, selected};
 use crate::search::Search;
 use api_client::selector::{has_all, may_have_all};
-use api_client::{Informer, Key, Queue};
+use api_client::worker::{self, Next};
+use api_client::{Delta, Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
+use std::convert::Infallible;
 use std::sync::Arc;
 
 /// Labels of a selector that are passed to the index, which compares them without yielding.
@@ -31,6 +34,31 @@ pub fn queue_on_change(context: &Context, queue: &Queue<Key>) {
     informers.pods.on_change(move |delta| {
         let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
         services.queue_selecting(namespace, &delta.states(), may_select);
+    });
+}
+
+/// Queues a Service when the node of one of its pods gets another zone.
+pub(super) fn queue_on_zone_change(context: &Context, queue: &Queue<Key>) {
+    let (informers, nodes) = (&context.informers, Queue::<Key>::new("endpointslice_zones"));
+    let keys = nodes.clone();
+    informers.nodes.on_change(move |delta| {
+        if let Delta::Applied { old, new } = delta
+            && old.as_deref().and_then(zone) != zone(new)
+        {
+            keys.add(Key::of(new.as_ref()));
+        }
+    });
+    let (all, search) = (Arc::clone(&informers.pods), Search::new(&informers.services, queue, &context.supervisor));
+    worker::start(&nodes, 1, &context.supervisor, move |node| {
+        let (pods, services) = (all.index().on_node(&node.name), Arc::clone(&search));
+        async move {
+            for pod in pods {
+                tokio::task::coop::consume_budget().await;
+                let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+                services.queue_selecting(namespace, &[Some(pod.as_ref())], may_select);
+            }
+            Ok::<_, Infallible>(Next::Wait)
+        }
     });
 }
 

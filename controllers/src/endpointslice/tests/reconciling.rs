@@ -205,3 +205,13 @@ async fn a_slice_that_gets_another_service_or_manager_is_replaced() {
         assert_eq!(cluster.server.objects().len(), 2, "{label}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_endpoint_follows_the_zone_of_its_node() {
+    let cluster = Cluster::start(service(), "a");
+    assert_eq!(cluster.settle().await.1["endpoints"][0]["zone"], "a");
+    let mut moved = node("a", "5");
+    moved.metadata.labels = typed(json!({"topology.kubernetes.io/zone": "east"}));
+    cluster.context.informers.nodes.apply(moved);
+    assert_eq!(cluster.settle().await.1["endpoints"][0]["zone"], "east");
+}
