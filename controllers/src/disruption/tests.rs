@@ -3,6 +3,7 @@ use super::plan::{self, Scale};
 use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
 use api_client::testing::Server;
+use api_client::worker::Next;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -223,4 +224,37 @@ async fn a_waiting_search_does_not_keep_the_old_states_of_a_pod() {
     let state = Arc::downgrade(&pods.index().get(&key).unwrap());
     pods.delete(&key);
     assert_eq!(state.strong_count(), 0);
+}
+
+#[tokio::test]
+async fn a_budget_is_queued_when_a_workload_is_scaled() {
+    let context = context(&Server::default().client());
+    let controller = Controller::new(&context);
+    for (name, spec) in [("relative", json!({"maxUnavailable": 1})), ("absolute", json!({"minAvailable": 1}))] {
+        context.informers.budgets.apply(typed(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec})));
+        controller.queue.done(&controller.queue.next().await);
+    }
+    for (version, generation, queued) in [("1", 1, 0), ("2", 1, 0), ("3", 2, 1)] {
+        let metadata = json!({"name": "web", "namespace": "a", "resourceVersion": version, "generation": generation});
+        let spec = json!({"selector": {}, "template": {}});
+        context.informers.deployments.apply(typed(json!({"metadata": metadata, "spec": spec})));
+        assert_eq!(controller.queue.len(), queued, "version {version}");
+    }
+}
+
+#[tokio::test]
+async fn replicas_that_no_informer_shows_are_read_periodically() {
+    let service = tower::service_fn(|request: http::Request<Body>| {
+        let path = request.uri().path();
+        let body = if path.ends_with("/scale") { json!({"metadata": {"uid": "j"}}) } else { respond(path).1 };
+        std::future::ready(http::Response::builder().body(Body::from(body.to_string().into_bytes())))
+    });
+    let context = context(&kube::Client::new(service, "a"));
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let metadata = json!({"name": "web", "namespace": "a", "ownerReferences": [owner]});
+    context.informers.pods.apply(typed(json!({"metadata": metadata})));
+    let spec = json!({"maxUnavailable": 1, "selector": {}});
+    context.informers.budgets.apply(typed(json!({"metadata": metadata, "spec": spec})));
+    let next = Controller::new(&context).reconcile(Key::new("a", "web")).await.unwrap();
+    assert_eq!(next, Next::After(Duration::from_secs(300)));
 }
