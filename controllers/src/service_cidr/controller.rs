@@ -4,7 +4,7 @@ use super::plan::{self, FINALIZER, Ready, Step};
 use crate::Context;
 use crate::objects::{ignore_gone_or_changed, name};
 use api_client::worker::{self, Next};
-use api_client::{Delta, Key, Queue};
+use api_client::{Key, Queue};
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -24,11 +24,7 @@ pub fn start(context: &Context) {
     let all = move || informers.service_cidrs.index().list().iter().for_each(|range| keys.add(Key::of(range.as_ref())));
     let add_all = all.clone();
     context.informers.service_cidrs.on_change(move |_| add_all());
-    context.informers.ip_addresses.on_change(move |delta| {
-        if matches!(delta, Delta::Deleted(_) | Delta::Applied { old: None, .. }) {
-            all();
-        }
-    });
+    context.informers.ip_addresses.on_change(move |_| all());
     let (client, informers) = ((context.client_for)(NAME), Arc::clone(&context.informers));
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
         let (ranges, informers) = (Api::<ServiceCIDR>::all(client.clone()), Arc::clone(&informers));
@@ -88,4 +84,30 @@ fn conditions(range: &ServiceCIDR, ready: Ready, now: Timestamp) -> Vec<Conditio
         observed_generation: None,
     });
     conditions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{context, typed};
+    use api_client::testing::Server;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_is_released_when_its_last_address_gets_another_manager() {
+        const RANGE: &str = "/apis/networking.k8s.io/v1/servicecidrs/a";
+        let metadata = json!({"name": "a", "deletionTimestamp": "2020-01-01T00:00:00Z", "finalizers": [FINALIZER]});
+        let server = Server::with([(RANGE, json!({"metadata": metadata, "spec": {"cidrs": ["10.1.0.0/16"]}}))]);
+        let context = context(&server.client());
+        start(&context);
+        // In the second step the informer shows the status that the first one has written.
+        let managed = ("1", "ipallocator.k8s.io", true);
+        for (version, manager, is_kept) in [managed, managed, ("2", "other", false)] {
+            let labels = json!({"ipaddress.kubernetes.io/managed-by": manager});
+            let metadata = json!({"name": "10.1.0.5", "resourceVersion": version, "labels": labels});
+            context.informers.ip_addresses.apply(typed(json!({"metadata": metadata})));
+            context.informers.service_cidrs.apply(typed(server.get(RANGE).unwrap()));
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(server.get(RANGE).is_some(), is_kept, "{manager}");
+        }
+    }
 }
