@@ -129,6 +129,10 @@ pub(super) fn assign_ports(
         let conflict = taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
         outcomes.push((Arc::clone(service), conflict));
     }
+    if before.keys().any(|uid| !granted.0.contains_key(uid)) {
+        // The other ports of a Service that now has a conflict are free. No Service loses its ports in the second assignment.
+        return assign_ports(services, reserved, of_ingresses, granted);
+    }
     outcomes
 }
 

@@ -47,6 +47,19 @@ fn a_load_balancer_without_an_address_keeps_its_ports() {
 }
 
 #[test]
+fn the_ports_of_a_load_balancer_with_a_new_conflict_are_free_at_once() {
+    let service = |uid: &str, numbers: &[u16]| {
+        let ports = Vec::from_iter(numbers.iter().map(|port| json!({"port": port})));
+        from_value(json!({"metadata": {"uid": uid}, "spec": {"ports": ports}})).unwrap()
+    };
+    let mut granted = Granted::default();
+    for (first, wanted) in [(&[81_u16][..], [true, false]), (&[81, 6443], [false, true])] {
+        let outcomes = assign_ports(vec![service("a", first), service("b", &[81])], &[6443], &[], &mut granted);
+        assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), wanted);
+    }
+}
+
+#[test]
 fn only_nodes_that_can_serve_are_published() {
     let node = |host: u8, ready: &str, labels: Value| {
         let addresses =
