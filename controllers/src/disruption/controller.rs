@@ -8,27 +8,23 @@ use api_client::events::Level;
 use api_client::key::escape;
 use api_client::selector::{matches_labels, may_match_labels, selector_size};
 use api_client::worker::{self, Next};
-use api_client::{Cached, Delta, Informer, Key, Queue, Recorder};
+use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference, Time};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use kube::{Api, Client};
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 const NAME: &str = "disruption-controller";
 /// Source of events, as in kube-controller-manager.
 const COMPONENT: &str = "controllermanager";
 /// kube-controller-manager has one worker for each queue.
 const WORKERS: usize = 1;
-/// Time between two reads of the replicas of a workload that no informer shows.
-const CUSTOM_SCALE_PERIOD: Duration = Duration::from_secs(5 * 60);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -72,10 +68,6 @@ impl Controller {
         self.context.informers.budgets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);
         let budgets = Search::new(&self.context.informers.budgets, &self.queue, &self.context.supervisor);
-        follow_workloads(&self.context.informers.deployments, &budgets);
-        follow_workloads(&self.context.informers.replica_sets, &budgets);
-        follow_workloads(&self.context.informers.stateful_sets, &budgets);
-        follow_workloads(&self.context.informers.replication_controllers, &budgets);
         self.context.informers.pods.on_change(move |delta| {
             budgets.queue_selecting(namespace_of(delta.object()), &delta.states(), |budget, labels| {
                 may_match_labels(selector_of(budget), labels)
@@ -97,9 +89,7 @@ impl Controller {
             self.recorder.event(budget.as_ref(), Level::Normal, "NoPods", "No matching pods found");
         }
         let now = Timestamp::now();
-        let custom = self.custom_scales(&budget, &pods).await;
-        let poll = custom.as_ref().is_ok_and(|scales| !scales.is_empty()).then_some(CUSTOM_SCALE_PERIOD);
-        let outcome = custom.and_then(|custom| {
+        let outcome = self.custom_scales(&budget, &pods).await.and_then(|custom| {
             let scale =
                 |owner: &OwnerReference| self.scale(&key.namespace, owner).or_else(|| custom.get(&owner.uid).cloned());
             plan::outcome(&budget, &pods, &scale, now)
@@ -127,7 +117,7 @@ impl Controller {
             self.recorder.event(pod.as_ref(), Level::Warning, "NotDeleted", text);
         }
         self.write(&budget, outcome.status).await?;
-        Ok(outcome.recheck.or(poll).map_or(Next::Wait, Next::After))
+        Ok(outcome.recheck.map_or(Next::Wait, Next::After))
     }
 
     /// Reads the subresource `scale` of the owners that no informer shows, by uid, if the budget needs their replicas. It stops at
@@ -139,7 +129,7 @@ impl Controller {
     ) -> Result<HashMap<String, Scale>, String> {
         let (mut scales, namespace) = (HashMap::new(), budget.metadata.namespace.as_deref().unwrap_or_default());
         let owners = pods.iter().filter_map(|pod| controller_of(&pod.metadata));
-        let unknown = owners.filter(|owner| needs_replicas(budget) && self.scale(namespace, owner).is_none());
+        let unknown = owners.filter(|owner| plan::needs_replicas(budget) && self.scale(namespace, owner).is_none());
         // In the order of the pods, so that the budget's error names the first pod with a missing owner.
         let unknown: Vec<_> = unknown.collect();
         if unknown.is_empty() {
@@ -243,23 +233,6 @@ impl Controller {
         ignore_gone_or_changed(patched)?;
         Ok(Next::Wait)
     }
-}
-
-/// Queues the budgets of a namespace after a workload in it may have been scaled. No pod changes if the missing ones were rejected.
-fn follow_workloads<K: Cached>(workloads: &Informer<K>, budgets: &Arc<Search<PodDisruptionBudget>>) {
-    let budgets = Arc::clone(budgets);
-    workloads.on_change(move |delta| {
-        if let [Some(old), Some(new)] = delta.states()
-            && old.meta().generation != new.meta().generation
-        {
-            budgets.queue(new.meta().namespace.as_deref().unwrap_or_default(), needs_replicas);
-        }
-    });
-}
-
-fn needs_replicas(budget: &PodDisruptionBudget) -> bool {
-    let min_available = budget.spec.as_ref().and_then(|spec| spec.min_available.as_ref());
-    !matches!(min_available, Some(IntOrString::Int(_)))
 }
 
 fn namespace_of(pod: &Pod) -> &str {

@@ -17,6 +17,9 @@ const DELETION_MAX: SignedDuration = SignedDuration::from_secs(120);
 /// Time after which a pod that is not deleted loses its condition `DisruptionTarget` (kube-controller-manager:
 /// `stalePodDisruptionTimeout`).
 const DISRUPTION_MAX: SignedDuration = SignedDuration::from_secs(120);
+/// Time between two checks of a budget that lacks healthy pods. If the missing pods of a workload were rejected, it can be scaled
+/// down without a change of any pod.
+const REPLICAS_PERIOD: Duration = Duration::from_secs(5 * 60);
 
 const ALLOWED: &str = "DisruptionAllowed";
 
@@ -35,7 +38,7 @@ pub(super) struct Outcome {
     pub has_unmanaged: bool,
     /// Pods whose eviction was allowed but which were not deleted.
     pub not_deleted: Vec<Arc<Pod>>,
-    /// Time after which the next pod is overdue.
+    /// Time after which the next pod is overdue, or the replicas must be read again.
     pub recheck: Option<Duration>,
 }
 
@@ -93,6 +96,9 @@ pub(super) fn outcome(
         !is_terminating(&pod.metadata) && !disrupted.contains_key(name(&pod.metadata)) && ready_condition(pod).is_some()
     };
     let healthy = i32::try_from(pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
+    if healthy < expected && needs_replicas(budget) {
+        recheck = recheck.or(Some(REPLICAS_PERIOD));
+    }
     // A budget without pods allows nothing, so that it is safe when its first pods appear.
     let allowed = if expected > 0 { healthy.saturating_sub(desired).max(0) } else { 0 };
     let generation = budget.metadata.generation;
@@ -106,6 +112,12 @@ pub(super) fn outcome(
         observed_generation: generation,
     };
     Ok(Outcome { status, has_unmanaged, not_deleted, recheck })
+}
+
+/// True if the budget is relative to the replicas of workloads.
+pub(super) fn needs_replicas(budget: &PodDisruptionBudget) -> bool {
+    let min_available = budget.spec.as_ref().and_then(|spec| spec.min_available.as_ref());
+    !matches!(min_available, Some(IntOrString::Int(_)))
 }
 
 /// The status after an error: it allows no disruption.

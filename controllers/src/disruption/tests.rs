@@ -3,7 +3,6 @@ use super::plan::{self, Scale};
 use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
 use api_client::testing::Server;
-use api_client::worker::Next;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -78,6 +77,20 @@ fn an_evicted_pod_counts_again_if_it_is_not_deleted() {
     assert_eq!(outcome.status.disrupted_pods.unwrap().into_keys().collect::<Vec<_>>(), ["p1"]);
     assert_eq!(outcome.not_deleted[0].metadata.name.as_deref(), Some("p2"));
     assert_eq!(outcome.recheck, Some(Duration::from_secs(60)));
+}
+
+#[test]
+fn a_budget_that_lacks_pods_reads_the_replicas_again() {
+    let mut all = ["p1", "p2", "p3", "p4", "unready"].map(|name| pod(name, Some("a")));
+    all[4]["status"]["conditions"] = json!([]);
+    for (spec, selected, seconds) in [
+        (json!({"maxUnavailable": 1}), &all[..3], Some(300)),
+        (json!({"maxUnavailable": 1}), &all[..4], None),
+        (json!({"minAvailable": 5}), &all[..], None),
+    ] {
+        let outcome = plan::outcome(&budget(spec.clone(), json!({})), &pods(selected), &scale, now()).unwrap();
+        assert_eq!(outcome.recheck, seconds.map(Duration::from_secs), "{spec}");
+    }
 }
 
 #[test]
@@ -224,37 +237,4 @@ async fn a_waiting_search_does_not_keep_the_old_states_of_a_pod() {
     let state = Arc::downgrade(&pods.index().get(&key).unwrap());
     pods.delete(&key);
     assert_eq!(state.strong_count(), 0);
-}
-
-#[tokio::test]
-async fn a_budget_is_queued_when_a_workload_is_scaled() {
-    let context = context(&Server::default().client());
-    let controller = Controller::new(&context);
-    for (name, spec) in [("relative", json!({"maxUnavailable": 1})), ("absolute", json!({"minAvailable": 1}))] {
-        context.informers.budgets.apply(typed(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec})));
-        controller.queue.done(&controller.queue.next().await);
-    }
-    for (version, generation, queued) in [("1", 1, 0), ("2", 1, 0), ("3", 2, 1)] {
-        let metadata = json!({"name": "web", "namespace": "a", "resourceVersion": version, "generation": generation});
-        let spec = json!({"selector": {}, "template": {}});
-        context.informers.deployments.apply(typed(json!({"metadata": metadata, "spec": spec})));
-        assert_eq!(controller.queue.len(), queued, "version {version}");
-    }
-}
-
-#[tokio::test]
-async fn replicas_that_no_informer_shows_are_read_periodically() {
-    let service = tower::service_fn(|request: http::Request<Body>| {
-        let path = request.uri().path();
-        let body = if path.ends_with("/scale") { json!({"metadata": {"uid": "j"}}) } else { respond(path).1 };
-        std::future::ready(http::Response::builder().body(Body::from(body.to_string().into_bytes())))
-    });
-    let context = context(&kube::Client::new(service, "a"));
-    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
-    let metadata = json!({"name": "web", "namespace": "a", "ownerReferences": [owner]});
-    context.informers.pods.apply(typed(json!({"metadata": metadata})));
-    let spec = json!({"maxUnavailable": 1, "selector": {}});
-    context.informers.budgets.apply(typed(json!({"metadata": metadata, "spec": spec})));
-    let next = Controller::new(&context).reconcile(Key::new("a", "web")).await.unwrap();
-    assert_eq!(next, Next::After(Duration::from_secs(300)));
 }
