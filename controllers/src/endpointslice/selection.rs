@@ -6,7 +6,7 @@ use crate::objects::{Labels, selected};
 use crate::search::Search;
 use api_client::selector::{has_all, may_have_all};
 use api_client::worker::{self, Next};
-use api_client::{Delta, Informer, Key, Queue};
+use api_client::{Informer, Key, Queue};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -42,12 +42,14 @@ pub(super) fn queue_on_zone_change(context: &Context, queue: &Queue<Key>) {
     let (informers, nodes) = (&context.informers, Queue::<Key>::new("endpointslice_zones"));
     let keys = nodes.clone();
     informers.nodes.on_change(move |delta| {
-        if let Delta::Applied { old, new } = delta
-            && old.as_deref().and_then(zone) != zone(new)
+        // Not for additions: each term of leadership begins with one for each node. A Service with a missing node is retried.
+        if let [Some(old), Some(new)] = delta.states()
+            && zone(old) != zone(new)
         {
-            keys.add(Key::of(new.as_ref()));
+            keys.add(Key::of(new));
         }
     });
+    // A worker reads the pods, because any number of them can name one node.
     let (all, search) = (Arc::clone(&informers.pods), Search::new(&informers.services, queue, &context.supervisor));
     worker::start(&nodes, 1, &context.supervisor, move |node| {
         let (pods, services) = (all.index().on_node(&node.name), Arc::clone(&search));
