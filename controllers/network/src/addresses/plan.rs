@@ -130,7 +130,8 @@ pub(super) fn assign_ports(
         outcomes.push((Arc::clone(service), conflict));
     }
     if before.keys().any(|uid| !granted.0.contains_key(uid)) {
-        // The other ports of a Service that now has a conflict are free. No Service loses its ports in the second assignment.
+        // The other ports of a Service that now has a conflict are free. This repeats only once: all Services in `granted`
+        // keep their ports.
         return assign_ports(services, reserved, of_ingresses, granted);
     }
     outcomes
