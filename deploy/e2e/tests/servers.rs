@@ -10,6 +10,8 @@ use kube::{Api, Client, Error};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::{Duration, Instant};
+use store_client::Store;
+use store_types::etcdserverpb as pb;
 
 /// The leases of the leader elections. Both are valid for 15 s, for which a new leader has to wait.
 const LEASES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
@@ -215,4 +217,29 @@ async fn a_server_keeps_its_state_in_etcd_and_survives_the_loss_of_any_member() 
     let error = Server::start_with(0, flags).await.err().context("a server with other keys has started")?;
     ensure!(format!("{error:#}").contains("its servers have other keys"), "{error:#}");
     Ok(())
+}
+
+/// The steps are those of "With the programs of Kubernetes" in `deploy/MACHINES.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_its_state_in_etcd_continues_with_new_keys_if_all_are_lost() -> Result<()> {
+    let members = Members::start(1).await?;
+    let mut server = Server::start_with(0, vec![format!("--etcd-servers={}", members.client_urls().join(","))]).await?;
+    let maps: Api<ConfigMap> = Api::namespaced(server.client().await?, "default");
+    maps.create(&PostParams::default(), &map("kept")?).await?;
+    server.restart_after(|data_dir| {
+        std::fs::remove_dir_all(data_dir.join("pki"))?;
+        Ok(std::fs::remove_file(data_dir.join("admin.kubeconfig"))?)
+    })?;
+    let error = server.until_ready().await.err().context("a server with new keys has started")?;
+    ensure!(format!("{error:#}").contains("its servers have other keys"), "{error:#}");
+
+    let key = std::fs::File::open(server.data_dir().join("pki/service-account.key"))?;
+    let printed = String::from_utf8(Command::new("sha256sum").stdin(key).output()?.stdout)?;
+    let hash = printed.split_once(' ').context("no hash")?.0.to_owned();
+    let put = pb::PutRequest { key: "/raftsman/cluster".into(), value: hash.into(), ..Default::default() };
+    members.client()?.put(put).await?;
+    server.crash()?;
+    server.until_ready().await?;
+    let maps: Api<ConfigMap> = Api::namespaced(server.client().await?, "default");
+    maps.get("kept").await.map(drop).context("an object is lost")
 }
