@@ -37,7 +37,7 @@ use node_cri::{ContainerState, Error};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio::time::error::Elapsed;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +50,11 @@ const RETRY_WAITING: Duration = Duration::from_secs(10);
 const GRACE_SECONDS: i64 = 30;
 /// Longest grace period, about 30 years. The API allows periods whose end is beyond the range of the clock.
 const GRACE_MAX: Duration = Duration::from_secs(1_000_000_000);
+/// Maximum number of concurrent stops of sandboxes that are no longer ready. Further pods wait. A new agent stops those of all pods
+/// that have ended, which can be thousands, and each stop runs the CNI plugins.
+const LATE_STOPS_MAX: usize = 8;
+
+static LATE_STOPS: Semaphore = Semaphore::const_new(LATE_STOPS_MAX);
 
 /// One pod's worker.
 pub struct Worker {
@@ -66,7 +71,7 @@ pub struct Worker {
     volumes: storage::State,
     /// True if the pod has ended and its volumes are removed.
     has_removed_volumes: bool,
-    /// True if this worker has stopped the pod's last sandbox, or the pod had ended before the worker began.
+    /// True if this worker has stopped the pod's last sandbox. The runtime does not show if an earlier agent has.
     has_stopped_sandbox: bool,
     /// Last error of the volumes, so that it is not reported again at every sync.
     volume_error: Option<String>,
@@ -99,7 +104,6 @@ impl Worker {
             ..status::Context::default()
         };
         let probes = Probes::new(shared.options.node_ip.to_string());
-        let has_stopped_sandbox = plan::is_terminal(&pod.borrow());
         Self {
             shared,
             pod,
@@ -113,7 +117,7 @@ impl Worker {
             written: written::Written::default(),
             volumes: storage::State::default(),
             has_removed_volumes: false,
-            has_stopped_sandbox,
+            has_stopped_sandbox: false,
             volume_error: None,
             pulls: images::Pulls::default(),
             failed_creations: HashMap::new(),
@@ -314,6 +318,7 @@ impl Worker {
             self.shared.roster.set_ended(uid(pod));
             // A sandbox that ended by itself, as in a reboot, keeps its address and its host ports until it is stopped.
             if !self.has_stopped_sandbox {
+                let _slot = self.unless_ending(LATE_STOPS.acquire()).await?;
                 self.stop_pod(pod, observed, None).await?;
             }
         }

@@ -74,3 +74,16 @@ async fn the_sandbox_of_a_pod_that_fails_in_a_reboot_is_stopped() {
     api.change("pods", pod);
     until(|| runtime.was_called("stop_pod_sandbox")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_agent_stops_the_sandbox_of_a_pod_that_has_already_ended() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["status"]["phase"] = json!("Failed");
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let sandbox = || runtime.inner.list_pod_sandboxes(None).now_or_never().unwrap().unwrap().remove(0);
+    runtime.inner.crash_sandbox(&sandbox().id);
+    assert!(!sandbox().ips.is_empty());
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| sandbox().ips.is_empty()).await;
+}
