@@ -300,20 +300,22 @@ impl Worker {
         }
         let reported = self.report(pod, &observed, &plan, now).await;
         // An eviction frees memory and disk space also while the API server does not respond.
-        self.free_if_ended(pod, &observed).await?;
+        let has_volumes_left = self.free_if_ended(pod, &observed).await?;
         reported?;
         let is_waiting = !self.context.waiting.is_empty() || self.context.resize_in_progress.is_some();
         // `report` ignores a conflict, so the addresses can be missing although it has succeeded.
-        let retry = (is_waiting || !may_start).then_some(RETRY_WAITING);
+        let retry = (is_waiting || !may_start || has_volumes_left).then_some(RETRY_WAITING);
         let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
         let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
         Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).min()))
     }
 
-    /// Releases the volumes and resources of a stopped pod that has a final phase or is evicted.
-    async fn free_if_ended(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        if (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped() {
+    /// Releases the volumes and resources of a stopped pod that has a final phase or is evicted. Returns true if the folder of its
+    /// volumes could not be removed, which does not delay the next eviction.
+    async fn free_if_ended(&mut self, pod: &Pod, observed: &Observed) -> Result<bool, Failure> {
+        let has_ended = (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped();
+        if has_ended {
             self.remove_volumes(pod, observed).await?;
             self.shared.roster.set_ended(uid(pod));
             // A sandbox that ended by itself, as in a reboot, keeps its address and its host ports until it is stopped.
@@ -322,7 +324,7 @@ impl Worker {
                 self.stop_pod(pod, observed, None).await?;
             }
         }
-        Ok(())
+        Ok(has_ended && self.shared.setup.is_some() && !self.has_removed_volumes)
     }
 
     /// True if the pod is deleted or evicted, even if that happened during the current sync.
@@ -444,28 +446,54 @@ pub(crate) fn grace(pod: &Pod, special: Option<i64>) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::container_setup::ContainerSetup;
     use crate::events::Recorder;
     use crate::testing::api::FakeApi;
     use crate::testing::runtime::FaultyRuntime;
+    use serde_json::json;
+    use std::path::Path;
 
-    #[tokio::test]
-    async fn a_worker_forgets_a_stopped_container_when_it_removes_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let shared = Arc::new(Shared {
+    fn shared(root: &Path) -> Shared {
+        Shared {
             client: FakeApi::new([]).client(),
             runtime: Arc::new(FaultyRuntime::new()),
             recorder: Recorder::disconnected(),
-            options: Arc::new(crate::testing::options(folder.path()).0),
+            options: Arc::new(crate::testing::options(root).0),
             setup: None,
             runtime_name: String::new(),
             roster: Default::default(),
             cgroups: None,
             state: Default::default(),
-        });
+        }
+    }
+
+    #[tokio::test]
+    async fn a_worker_forgets_a_stopped_container_when_it_removes_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let shared = Arc::new(shared(folder.path()));
         let (_sender, pod) = watch::channel(Arc::new(Pod::default()));
         let mut worker = Worker::new(shared, pod, None, Arc::default(), CancellationToken::new());
         worker.stopping.extend(["old".to_owned(), "new".to_owned()]);
         worker.act(&Pod::default(), &Observed::default(), &Action::Remove("old".to_owned()), None).await.unwrap();
         assert_eq!(worker.stopping, BTreeSet::from(["new".to_owned()]));
+    }
+
+    #[tokio::test]
+    async fn a_failed_removal_of_the_volumes_of_an_ended_pod_is_retried() {
+        let folder = tempfile::tempdir().unwrap();
+        // Only the last step of the removal uses this root, and a file in place of its folder makes that step fail.
+        let blocked = folder.path().join("blocked");
+        std::fs::write(&blocked, "").unwrap();
+        let (options, real) = crate::testing::options(&blocked);
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let shared = Arc::new(Shared { setup: Some(Arc::new(setup)), ..shared(folder.path()) });
+        let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p"},
+            "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Failed"}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+        let mut worker = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new());
+        assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(Some(_))));
+        std::fs::remove_file(&blocked).unwrap();
+        assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(None)));
     }
 }

@@ -78,7 +78,7 @@ impl Worker {
         match setup.remove_volumes(pod).await {
             Ok(()) => self.has_removed_volumes = true,
             Err(error) => {
-                tracing::warn!(pod = pod.metadata.name, %error, "failed to remove the volumes of a pod that has ended");
+                tracing::warn!(pod = pod.metadata.name, %error, "failed to remove the volumes of an ended pod; retrying");
             }
         }
         Ok(())
