@@ -1,4 +1,4 @@
-//! Removes the sandboxes and folders of pods that were deleted while the agent was not running.
+//! Removes the sandboxes and folders of pods that were deleted while the agent was not running, or whose worker has left some.
 //!
 //! Search and removal run in the background, since the runtime may hang. Between the two steps the agent takes everything
 //! out of the search result that belongs to a pod it knows.
@@ -22,6 +22,8 @@ const REMOVE: TaskKind = TaskKind { name: "removal of orphans", on_error: OnErro
 const RETRY: Duration = Duration::from_secs(10);
 /// Longest time between two attempts to remove orphans.
 const RETRY_MAX: Duration = Duration::from_secs(60);
+/// Longest time between two searches. The agent lists its pods again only if the watch cannot be resumed, which may never happen.
+const SEARCH_PERIOD: Duration = Duration::from_secs(5 * 60);
 /// Number of slots for concurrent removals. Further pods wait.
 const SLOTS: usize = 16;
 /// Time after which a removal continues without its slot. An NFS server can delay an unmount for any time.
@@ -82,7 +84,7 @@ impl Orphans {
         Self { wanted, found, unwanted, attempts }
     }
 
-    /// Starts a search; [`found`] returns its result.
+    /// Starts a search; [`found`] returns its result. All pods must be known, and further searches follow periodically.
     pub(super) fn find(&self) {
         self.wanted.notify_one();
     }
@@ -123,8 +125,8 @@ pub(super) async fn found(orphans: &mut Option<Orphans>) -> (&mut Orphans, Found
 }
 
 async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<Found>) {
+    wanted.notified().await;
     loop {
-        wanted.notified().await;
         let sandboxes = loop {
             match shared.runtime.list_pod_sandboxes(None).await {
                 Ok(sandboxes) => break sandboxes,
@@ -139,6 +141,7 @@ async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<F
         if sender.send(Found { sandboxes, folders }).await.is_err() {
             return;
         }
+        let _ = tokio::time::timeout(SEARCH_PERIOD, wanted.notified()).await;
     }
 }
 
@@ -295,6 +298,19 @@ pub(super) mod tests {
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
         assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_search_is_repeated_but_only_after_the_first_list_of_pods() {
+        let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+        let mut orphans = Some(Orphans::new(&Arc::new(shared(root.path(), &runtime)), &supervisor));
+        // The paused clock advances only when no work is left.
+        assert!(tokio::time::timeout(SEARCH_PERIOD * 2, found(&mut orphans)).await.is_err());
+        orphans.iter().for_each(Orphans::find);
+        assert!(found(&mut orphans).await.1.is_empty());
+        fs::create_dir_all(pod_folder(root.path(), "left")).unwrap();
+        let (_, later) = tokio::time::timeout(SEARCH_PERIOD * 2, found(&mut orphans)).await.unwrap();
+        assert_eq!(later.folders, [Folder::Pod("left".to_owned())]);
     }
 
     #[tokio::test]
