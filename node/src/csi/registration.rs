@@ -27,6 +27,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(2 * 60);
 /// Time limit of one registration, during which other plugins wait.
 const REGISTRATION_MAX: Duration = Duration::from_secs(30);
+/// Time after which unchanged drivers are written again. A deleted Node returns without its CSINode, topology labels and node IDs.
+const ANNOUNCE_PERIOD: Duration = Duration::from_secs(5 * 60);
 const SOCKETS_MAX: usize = 256;
 const SERVICE: &str = "/pluginregistration.Registration";
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
@@ -46,11 +48,12 @@ impl Csi {
         if let Err(error) = PLUGIN_FOLDERS.iter().try_for_each(|name| fs::create_dir_all(self.root.join(name))) {
             tracing::warn!(%error, "failed to create the folders for CSI drivers");
         }
-        let (mut plugins, mut is_announced, mut last_error) = (BTreeMap::new(), false, None);
+        let (mut plugins, mut announced_at, mut last_error) = (BTreeMap::new(), None::<Instant>, None);
         loop {
-            if self.scan(&mut plugins, hardware).await || !is_announced {
+            if self.scan(&mut plugins, hardware).await || announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCE_PERIOD)
+            {
                 let announced = self.announce().await;
-                is_announced = announced == Ok(true);
+                announced_at = (announced == Ok(true)).then(Instant::now);
                 if announced.as_ref().err() != last_error.as_ref() {
                     last_error = announced.err().inspect(|error| tracing::warn!("{error}; retrying"));
                 }

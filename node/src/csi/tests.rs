@@ -216,3 +216,14 @@ async fn a_damaged_record_does_not_hide_the_other_volumes_in_use() {
     let restarted = Csi::new(node.api.client(), root.path().to_owned(), "n1".into());
     assert!(restarted.in_use().borrow().contains(IN_USE));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_csi_node_is_created_again() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([("nodes", json!({"metadata": {"name": "n1"}}))]));
+    let csi = Csi::new(api.client(), root.path().to_owned(), "n1".into());
+    let hardware = crate::hardware::Hardware::new(&api.client(), &crate::testing::options(root.path()).1, "n1");
+    // The fake server forgets each write. The paused clock advances only when no work is left.
+    let limit = std::time::Duration::from_secs(6 * 60);
+    assert!(tokio::time::timeout(limit, csi.register_plugins(&hardware)).await.is_err());
+    assert_eq!(api.writes().iter().filter(|write| write.path.ends_with("/csinodes")).count(), 2);
+}
