@@ -80,6 +80,8 @@ pub struct Fetcher {
 #[derive(Debug, Default)]
 pub struct Sources {
     found: HashMap<(Kind, String), Option<Data>>,
+    /// The objects whose request has failed.
+    failed: BTreeMap<(Kind, String), kube::Error>,
     bytes: usize,
     /// The slot for long objects.
     slot: Option<Slot>,
@@ -95,13 +97,31 @@ impl Fetcher {
     /// # Errors
     /// A request to the API server failed, the objects are too long, or too many other pods have long ones.
     pub async fn fetch(&self, namespace: &str, wanted: &BTreeSet<(Kind, String)>) -> Result<Sources, FetchError> {
+        let mut sources = self.fetch_readable(namespace, wanted).await?;
+        match sources.failed.pop_first() {
+            Some((_, error)) => Err(error.into()),
+            None => Ok(sources),
+        }
+    }
+
+    /// As [`Self::fetch`], but the error of a request is returned only by [`Sources::data`] for its object.
+    pub(super) async fn fetch_readable(
+        &self,
+        namespace: &str,
+        wanted: &BTreeSet<(Kind, String)>,
+    ) -> Result<Sources, FetchError> {
         let config_maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         let mut sources = Sources::default();
         for (kind, name) in wanted {
-            match kind {
-                Kind::ConfigMap => sources.insert_config_map(name, config_maps.get_opt(&escape(name)).await?),
-                Kind::Secret => sources.insert_secret(name, secrets.get_opt(&escape(name)).await?),
+            let fetched = match kind {
+                Kind::ConfigMap => {
+                    config_maps.get_opt(&escape(name)).await.map(|one| sources.insert_config_map(name, one))
+                }
+                Kind::Secret => secrets.get_opt(&escape(name)).await.map(|one| sources.insert_secret(name, one)),
+            };
+            if let Err(error) = fetched {
+                sources.failed.insert((*kind, name.clone()), error);
             }
             if sources.bytes > BYTES_MAX {
                 return Err(FetchError::TooLong);
@@ -180,9 +200,13 @@ impl Sources {
     /// Returns the data of an object; `None` if the object is missing and `optional`.
     ///
     /// # Errors
-    /// A required object is missing. The message is the kubelet's.
+    /// A required object is missing. The message is the kubelet's. Or the request for the object has failed.
     pub fn data(&self, kind: Kind, name: &str, optional: bool) -> Result<Option<&BTreeMap<String, Vec<u8>>>, String> {
-        match self.found.get(&(kind, name.to_owned())).and_then(Option::as_ref) {
+        let key = (kind, name.to_owned());
+        if let Some(error) = self.failed.get(&key) {
+            return Err(format!("failed to get {} {name:?}: {error}", kind.resource()));
+        }
+        match self.found.get(&key).and_then(Option::as_ref) {
             None if !optional => Err(format!("{} {name:?} not found", kind.resource())),
             found => Ok(found),
         }

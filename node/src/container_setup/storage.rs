@@ -130,7 +130,7 @@ impl ContainerSetup {
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
-            let sources = self.fetcher().fetch(namespace, &payload::references(pod)).await;
+            let sources = self.fetcher().fetch_readable(namespace, &payload::references(pod)).await;
             sources.map_err(fetch_failed)
         };
         let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
@@ -393,6 +393,20 @@ mod tests {
         );
         setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
         assert_eq!(fs::read(volume_folder(root.path(), "u1", "downward-api", "d").join("name")).unwrap(), b"p");
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_object_fails_only_its_own_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let object = |name: &str, data: Value| ("configmaps", json!({"metadata": {"name": name}, "data": data}));
+        let api = FakeApi::new([object("a", json!("cannot be decoded")), object("b", json!({"k": "v"}))]);
+        let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+        let volumes = ["a", "b"].map(|name| json!({"name": name, "configMap": {"name": name, "optional": true}}));
+        let pod = pod(json!(volumes), json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/b"}]));
+        let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+        assert_eq!(fs::read(volume_folder(root.path(), "u1", "configmap", "b").join("k")).unwrap(), b"v");
+        assert!(error.contains("failed to get configmap \"a\""), "{error}");
     }
 
     #[tokio::test]
