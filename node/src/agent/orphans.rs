@@ -1,7 +1,8 @@
 //! Removes the sandboxes and folders of pods that were deleted while the agent was not running, or whose worker has left some.
 //!
 //! Search and removal run in the background, since the runtime may hang. Between the two steps the agent takes everything
-//! out of the search result that belongs to a pod it knows.
+//! out of the search result that belongs to a pod it knows. A pod is known before its worker creates anything, and a pod that
+//! becomes known later cancels its removal, so an old search result does no harm.
 
 use crate::container_setup::storage::Folder;
 use crate::locks::Locks;
@@ -84,7 +85,8 @@ impl Orphans {
         Self { wanted, found, unwanted, attempts }
     }
 
-    /// Starts a search; [`found`] returns its result. All pods must be known, and further searches follow periodically.
+    /// Starts a search; [`found`] returns its result. The first call also starts the periodic searches, so it must follow a complete
+    /// list of pods.
     pub(super) fn find(&self) {
         self.wanted.notify_one();
     }

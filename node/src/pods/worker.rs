@@ -481,7 +481,7 @@ mod tests {
     #[tokio::test]
     async fn a_failed_removal_of_the_volumes_of_an_ended_pod_is_retried() {
         let folder = tempfile::tempdir().unwrap();
-        // Only the last step of the removal uses this root, and a file in place of its folder makes that step fail.
+        // The root of `setup` is a file, which only `ContainerSetup::remove_volumes` reports as an error.
         let blocked = folder.path().join("blocked");
         std::fs::write(&blocked, "").unwrap();
         let (options, real) = crate::testing::options(&blocked);

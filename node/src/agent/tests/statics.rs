@@ -1,4 +1,4 @@
-//! Static pods whose manifests return during their removal as orphans.
+//! Static pods and the search for orphans.
 
 use super::*;
 use crate::container_setup::storage::IMAGE;
@@ -7,12 +7,23 @@ use crate::volumes::{pod_folder, volume_folder};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+fn write_manifest(path: &Path) {
+    let spec = json!({"containers": [{"name": "c", "image": "web"}]});
+    fs::write(path, json!({"kind": "Pod", "metadata": {"name": "p"}, "spec": spec}).to_string()).unwrap();
+}
+
+fn options_with_manifest(root: &Path, manifest: &Path) -> Options {
+    let mut options = options(root).0;
+    let fields = format!("cgroupsPerQOS: false\nevictionHard: {{}}\nstaticPodPath: {}", manifest.display());
+    options.real.as_mut().unwrap().kubelet = kubelet_config(&fields).unwrap().into();
+    options
+}
+
 /// Restores the manifest of an orphan after its removal has met `fault`, and waits until the pod starts. Returns the path of
 /// a file in the orphan's folder.
 async fn restore_orphan(root: &Path, fault: Fault, supervisor: &Supervisor) -> PathBuf {
     let (backup, manifest) = (root.join("backup.json"), root.join("manifest.json"));
-    let spec = json!({"containers": [{"name": "c", "image": "web"}]});
-    fs::write(&backup, json!({"kind": "Pod", "metadata": {"name": "p"}, "spec": spec}).to_string()).unwrap();
+    write_manifest(&backup);
     let orphan = Files::default().scan(&backup, "n1").remove(0);
     fs::create_dir_all(volume_folder(root, uid(&orphan), IMAGE, "v")).unwrap();
     let file = pod_folder(root, uid(&orphan)).join("file");
@@ -20,9 +31,7 @@ async fn restore_orphan(root: &Path, fault: Fault, supervisor: &Supervisor) -> P
 
     let (api, runtime) = (FakeApi::new([("nodes", node())]), FaultyRuntime::new());
     runtime.inject("unmount_image", fault);
-    let mut options = options(root).0;
-    let fields = format!("cgroupsPerQOS: false\nevictionHard: {{}}\nstaticPodPath: {}", manifest.display());
-    options.real.as_mut().unwrap().kubelet = kubelet_config(&fields).unwrap().into();
+    let options = options_with_manifest(root, &manifest);
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, supervisor).await.unwrap();
     until(|| runtime.was_called("unmount_image")).await;
     fs::rename(backup, manifest).unwrap();
@@ -43,4 +52,25 @@ async fn a_restored_static_pod_waits_for_a_running_removal_of_its_folder() {
     let (root, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
     let file = restore_orphan(root.path(), Fault::Takes(Duration::from_secs(30)), &supervisor).await;
     assert!(!file.exists());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_search_for_orphans_keeps_the_pods_that_came_after_the_list() {
+    let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    let (api, manifest) = (FakeApi::new([("nodes", node())]), root.path().join("manifest.json"));
+    let options = options_with_manifest(root.path(), &manifest);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("list_pod_sandboxes")).await;
+    write_manifest(&manifest);
+    until(|| runtime.created().len() == 1).await;
+    let mut new = pod("new");
+    new["spec"]["enableServiceLinks"] = json!(false);
+    api.change("pods", new);
+    until(|| runtime.created().len() == 2).await;
+
+    let left = pod_folder(root.path(), "left");
+    fs::create_dir_all(&left).unwrap();
+    until(|| !left.exists()).await;
+    assert!(!runtime.was_called("stop_pod_sandbox"));
+    assert_eq!(["pods", "logs"].map(|name| file_names(&root.path().join(name)).len()), [2, 2]);
 }
