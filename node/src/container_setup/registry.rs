@@ -1,6 +1,7 @@
 //! Selects the credentials for an image from the pod's `imagePullSecrets`.
 
 use super::ContainerSetup;
+use crate::csi::request;
 use api_client::key::escape;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -39,10 +40,11 @@ impl Login {
 }
 
 impl ContainerSetup {
-    /// Returns the credentials to try one after another, and the names of missing secrets.
+    /// Returns the credentials to try one after another, and the names of the secrets that are missing or could not be read.
+    /// The kubelet also continues without those, since the image may not need them.
     ///
     /// # Errors
-    /// A request to the API server failed.
+    /// The thread that parses a secret failed.
     pub async fn credentials(&self, pod: &Pod, image: &str) -> Result<(Vec<Login>, Vec<String>), kube::Error> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<Secret> = Api::namespaced(self.client().clone(), namespace);
@@ -55,7 +57,9 @@ impl ContainerSetup {
             if reference.name.is_empty() {
                 continue;
             }
-            let Some(mut secret) = api.get_opt(&escape(&reference.name)).await? else {
+            let fetched = request("get an image pull secret", api.get_opt(&escape(&reference.name))).await;
+            let fetched = fetched.inspect_err(|error| tracing::debug!(namespace, secret = reference.name, "{error}"));
+            let Ok(Some(mut secret)) = fetched else {
                 missing.push(reference.name.clone());
                 continue;
             };
@@ -317,6 +321,25 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap();
         let (credentials, missing) = setup.credentials(&pod, "registry.test/web").await.unwrap();
         assert_eq!((credentials.len(), missing.len()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pull_secret_that_cannot_be_read_counts_as_missing() {
+        let mut good = json!(secret(&json!({"registry.test": {"username": "u"}})));
+        good["metadata"] = json!({"name": "good"});
+        let bad = json!({"metadata": {"name": "bad"}, "data": "cannot be decoded"});
+        let api = testing::api::FakeApi::new([("secrets", bad), ("secrets", good)]);
+        let (options, real) = testing::options(Path::new("/r"));
+        let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+        let spec = json!({"imagePullSecrets": [{"name": "bad"}, {"name": "good"}], "containers": []});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap();
+        let (credentials, missing) = setup.credentials(&pod, "registry.test/web").await.unwrap();
+        assert_eq!((credentials.len(), missing), (1, vec!["bad".to_owned()]));
+
+        api.hang();
+        let limit = std::time::Duration::from_secs(60);
+        let fetched = tokio::time::timeout(limit, setup.credentials(&pod, "registry.test/web")).await;
+        assert_eq!(fetched.expect("each request has a time limit").unwrap().1, ["bad", "good"]);
     }
 
     /// Without limits, a pod of a few kilobytes could make the agent keep gigabytes.

@@ -2,7 +2,6 @@
 //! waits.
 
 use super::{Failure, Worker};
-use crate::container_setup::API_MAX;
 use crate::pods::observed::containers;
 use crate::pods::status::{WAITING_BYTES_MAX, cut};
 use crate::pods::{ephemeral, image_name};
@@ -158,9 +157,7 @@ impl Worker {
             return Ok(true);
         }
         let Some(setup) = self.shared.setup.clone() else { return Ok(true) };
-        let fetching = Box::pin(tokio::time::timeout(API_MAX, setup.credentials(pod, image)));
-        let fetched = self.unless_ending(fetching).await?;
-        let (logins, _missing) = fetched??;
+        let (logins, _missing) = self.unless_ending(Box::pin(setup.credentials(pod, image))).await??;
         let is_granted = logins.iter().any(|login| setup.pulled.match_and_extend_grants(id, &login.grants(image)));
         if is_granted {
             self.pulls.verified.insert(image.to_owned(), id.to_owned());
