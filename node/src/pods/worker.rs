@@ -73,8 +73,8 @@ pub struct Worker {
     has_removed_volumes: bool,
     /// True if this worker has stopped the pod's last sandbox. The runtime does not show if an earlier agent has.
     has_stopped_sandbox: bool,
-    /// Last error of the volumes, so that it is not reported again at every sync.
-    volume_error: Option<String>,
+    /// Last error of the volumes, so that it is not reported again at every sync, and the time of its first occurrence.
+    volume_error: Option<(String, Instant)>,
     pulls: images::Pulls,
     /// The last time at which the runtime failed to create a container, by its name.
     failed_creations: HashMap<String, Instant>,
@@ -260,8 +260,10 @@ impl Worker {
         // An update can wait for the API server or for a CSI driver, which must not delay the end of the pod.
         let is_ending = self.health.termination.is_some()
             || plan.actions.iter().any(|action| matches!(action, Action::StopPod | Action::Finish));
-        if !is_ending && (plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running) {
-            self.ensure_volumes(pod, &observed, &plan, now).await?;
+        let needs_volumes = !is_ending && (plan.actions.iter().any(creates) || self.volumes.is_made() || keeps_running);
+        let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
+        if needs_volumes && !self.ensure_volumes(pod, &observed, &plan, now).await? {
+            return Ok(Outcome::Wait(again.into_iter().chain([self.volume_backoff()]).min()));
         }
         // `report` above has normally stored the addresses already, so this check rarely delays a start.
         let may_start = started.is_empty() || self.check_stored_addresses(pod, &observed, report_error.as_deref());
@@ -305,9 +307,8 @@ impl Worker {
         let is_waiting = !self.context.waiting.is_empty() || self.context.resize_in_progress.is_some();
         // `report` ignores a conflict, so the addresses can be missing although it has succeeded.
         let retry = (is_waiting || !may_start || has_volumes_left).then_some(RETRY_WAITING);
-        let again = plan.recheck_seconds.map(|seconds| Duration::from_secs(u64::try_from(seconds).unwrap_or(0) + 1));
         let refresh = self.shared.setup.as_ref().and_then(|_| self.volumes.refresh_in(pod));
-        let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(RETRY));
+        let refresh = refresh.filter(|_| self.volumes.is_made()).map(|wait| wait.max(self.volume_backoff()));
         Ok(Outcome::Wait(retry.into_iter().chain(again).chain(refresh).min()))
     }
 
@@ -417,8 +418,6 @@ enum Failure {
     #[error("the pod was deleted or evicted, or the agent stops")]
     Interrupted,
     #[error("{0}")]
-    Volumes(String),
-    #[error("{0}")]
     Sandbox(String),
     #[error("{0}")]
     Files(#[from] std::io::Error),
@@ -495,5 +494,24 @@ mod tests {
         assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(Some(_))));
         std::fs::remove_file(&blocked).unwrap();
         assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_volume_that_keeps_failing_is_retried_with_a_back_off() {
+        let folder = tempfile::tempdir().unwrap();
+        let (options, real) = crate::testing::options(folder.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let shared = Arc::new(Shared { setup: Some(Arc::new(setup)), ..shared(folder.path()) });
+        let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p"}, "spec": {
+            "containers": [{"name": "c", "image": "web", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
+            "volumes": [{"name": "v", "configMap": {"name": "missing"}}]}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+        let mut worker = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new());
+        for seconds in [2, 2, 4, 8, 16, 32, 60, 60] {
+            let Outcome::Wait(Some(wait)) = worker.step(&pod).await.unwrap() else { panic!("no retry") };
+            assert_eq!(wait.as_secs(), seconds);
+            tokio::time::advance(wait).await;
+        }
     }
 }

@@ -38,7 +38,7 @@ impl Worker {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }
         // The runtime would mount an empty folder in place of a missing volume, and this container runs only once.
-        if let Some(error) = &self.volume_error
+        if let Some((error, _)) = &self.volume_error
             && debugger.is_some_and(|one| !self.volumes.is_made_for(one))
         {
             self.context.set_waiting(pod, name, "ContainerCreating", error);

@@ -1,6 +1,6 @@
 //! Handles a pod's volumes and termination messages.
 
-use super::{Failure, Worker};
+use super::{Failure, RETRY, Worker};
 use crate::container_setup::fields::find;
 use crate::container_setup::storage;
 use crate::pods::observed::{Observed, uid};
@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Time that work in volumes gets after the deletion or eviction of its pod. Work that does not hang ends within it, and is
 /// therefore not interrupted halfway.
@@ -23,33 +24,38 @@ impl Worker {
         tokio::time::timeout(LAST_WORK_MAX, work).await.map_err(|_| Failure::Interrupted)
     }
 
-    /// Creates or updates the pod's volumes. Until they exist, the pod waits with `ContainerCreating`; if a later update
-    /// fails, the old files stay.
+    /// Creates or updates the pod's volumes. Returns false until they exist, and the pod waits with `ContainerCreating`. If a later
+    /// update fails, the old files stay.
     pub(super) async fn ensure_volumes(
         &mut self,
         pod: &Pod,
         observed: &Observed,
         plan: &Plan,
         now: Timestamp,
-    ) -> Result<(), Failure> {
-        let Some(setup) = self.shared.setup.clone() else { return Ok(()) };
+    ) -> Result<bool, Failure> {
+        let Some(setup) = self.shared.setup.clone() else { return Ok(true) };
         let ips = observed.sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
         let mut state = std::mem::take(&mut self.volumes);
         let outcome = self.unless_stuck(Box::pin(setup.ensure_volumes(pod, &ips, &mut state))).await;
         self.volumes = state;
         let Err(error) = outcome? else {
             self.volume_error = None;
-            return Ok(());
+            return Ok(true);
         };
-        if self.volume_error.as_ref() != Some(&error) {
+        if self.volume_error.as_ref().is_none_or(|(last, _)| *last != error) {
             self.shared.recorder.pod(pod, None, true, "FailedMount", error.clone());
-            self.volume_error = Some(error.clone());
+            self.volume_error = Some((error, Instant::now()));
         }
-        if self.volumes.is_made() {
-            return Ok(());
+        if !self.volumes.is_made() {
+            self.report(pod, observed, plan, now).await?;
         }
-        self.report(pod, observed, plan, now).await?;
-        Err(Failure::Volumes(error))
+        Ok(self.volumes.is_made())
+    }
+
+    /// Shortest time until the volumes are tried again. It equals the age of their error, so it doubles with each retry, as in the
+    /// kubelet. The limit keeps the pod's other volumes current.
+    pub(super) fn volume_backoff(&self) -> Duration {
+        self.volume_error.as_ref().map_or(RETRY, |(_, since)| since.elapsed().clamp(RETRY, storage::REFRESH))
     }
 
     /// Removes the volumes of a pod that has ended, once. The pod can stay in the API server for days, and its volumes would
