@@ -8,11 +8,20 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::core::Status;
 use kube::{Api, Client};
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::time::Duration;
 
-/// Binds a pod to a node (`POST pods/NAME/binding`).
+/// Beginnings of the API server's messages while the store elects a leader. A write with one of the first two may have taken effect.
+const ELECTION_ERRORS: [&str; 3] =
+    ["etcdserver: leader changed", "etcdserver: request timed out", "etcdserver: no leader"];
+/// Retries of a request after these errors. They last 10 s; in a longer outage the scheduler loses its Lease and with it its cache.
+const ELECTION_RETRIES_MAX: usize = 20;
+const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Binds a pod to a node (`POST pods/NAME/binding`). Also succeeds if an earlier request has bound it to this node.
 ///
 /// # Errors
 /// The server rejected the request or could not be reached. The pod may still have been bound.
@@ -24,7 +33,34 @@ pub async fn bind(poster: &Poster, pod: &PodInfo, node: &str) -> Result<(), kube
         metadata: Identity { name, namespace, uid: pod.uid() },
         target: Target { api_version: "v1", kind: "Node", name: node },
     };
-    poster.post(["/api/v1/namespaces/", namespace, "/pods/", name, "/binding"].concat(), &binding).await
+    let post = || poster.post(["/api/v1/namespaces/", namespace, "/pods/", name, "/binding"].concat(), &binding);
+    match retry_during_election(post).await {
+        Err(kube::Error::Api(status))
+            if status.code == 409 && status.message.ends_with(&format!("is already assigned to node {node:?}")) =>
+        {
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+/// Repeats a request until the store can report its outcome. If a write had taken effect and counted as failed, the next pod would
+/// get the same resources before the watch shows that they are taken.
+pub(crate) async fn retry_during_election<T, F: Future<Output = Result<T, kube::Error>>>(
+    mut request: impl FnMut() -> F,
+) -> Result<T, kube::Error> {
+    for _ in 0..ELECTION_RETRIES_MAX {
+        match request().await {
+            Err(kube::Error::Api(status)) if is_election_error(&status) => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(ELECTION_RETRY_DELAY).await;
+    }
+    request().await
+}
+
+fn is_election_error(status: &Status) -> bool {
+    status.code == 500 && ELECTION_ERRORS.into_iter().any(|error| status.message.starts_with(error))
 }
 
 /// A Binding that borrows its strings.
@@ -121,8 +157,10 @@ pub(crate) fn pods(client: &Client, pod: &PodInfo) -> Api<Pod> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{object, pod};
+    use crate::testing::{failure, object, pod};
     use api_client::testing::Server;
+    use kube::client::Body;
+    use std::convert::Infallible;
     use std::sync::Arc;
 
     #[tokio::test]
@@ -135,5 +173,24 @@ mod tests {
         assert_eq!(marked.condition("PodScheduled").unwrap().message.as_ref().unwrap().len(), 4096);
         mark(&server.client(), &marked, "Unschedulable", &long, None).await.unwrap();
         assert_eq!(server.writes().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_binding_with_an_unknown_outcome_is_repeated_until_the_node_of_the_pod_is_known() {
+        for (first, node, is_bound) in [
+            ("etcdserver: leader changed", "n", true),
+            ("etcdserver: request timed out", "n", true),
+            ("etcdserver: leader changed", "other", false),
+            ("etcdserver: request is too large", "n", false),
+        ] {
+            let assigned = r#"pod p is already assigned to node "n""#;
+            let mut responses = [(500, first), (500, "etcdserver: no leader"), (409, assigned)].into_iter();
+            let server = tower::service_fn(move |_: http::Request<Body>| {
+                let (code, message) = responses.next().unwrap();
+                std::future::ready(Ok::<_, Infallible>(failure(code, message)))
+            });
+            let poster = Poster::from(Client::new(server, "a"));
+            assert_eq!(bind(&poster, &pod("p"), node).await.is_ok(), is_bound, "{first}, {node}");
+        }
     }
 }

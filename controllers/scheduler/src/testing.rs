@@ -109,6 +109,12 @@ pub(crate) fn object<K: serde::de::DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).unwrap()
 }
 
+/// An error response of the API server.
+pub(crate) fn failure(code: u16, message: &str) -> http::Response<Body> {
+    let status = json!({"kind": "Status", "status": "Failure", "code": code, "message": message});
+    http::Response::builder().status(code).body(Body::from(status.to_string().into_bytes())).unwrap()
+}
+
 pub(crate) fn queue() -> SchedulingQueue {
     SchedulingQueue::new(Bench::new(&[], &[]).profiles, Backoff::default())
 }

@@ -1,5 +1,6 @@
 //! Keeps allocations from the decision until the informer shows them, and writes them into the claims.
 
+use crate::bind::retry_during_election;
 use crate::framework::{Failure, Step};
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
@@ -103,7 +104,7 @@ impl Reservations {
     ) -> Result<ResourceClaim, Error> {
         let (api, name, parameters) = (self.api(seen), seen.name_any(), PostParams::default());
         for _ in 0..ATTEMPTS_MAX {
-            let mut claim = api.get(&name).await?;
+            let mut claim = retry_during_election(|| api.get(&name)).await?;
             if claim.uid() != seen.uid()
                 || claim.metadata.deletion_timestamp.is_some()
                 || !is_expected(allocation(&claim), allocation(seen), wanted)
@@ -128,7 +129,8 @@ impl Reservations {
             status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
             // The wanted allocation has parameters from the informer.
             unpack_claim(&mut claim);
-            match api.replace_status(&name, &parameters, &claim).await {
+            // A repeated write conflicts if the first one has taken effect. The next read then shows the reservation.
+            match retry_during_election(|| api.replace_status(&name, &parameters, &claim)).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 outcome => return Ok(outcome?),
             }
@@ -156,7 +158,7 @@ fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{object, pod};
+    use crate::testing::{failure, object, pod};
     use kube::client::Body;
     use serde_json::json;
 
@@ -206,5 +208,25 @@ mod tests {
         }
         assert!(reservations.deallocate(&cached()).await.is_ok());
         assert_eq!(server.get(path).unwrap()["spec"], spec);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_allocation_that_is_stored_despite_an_error_counts_as_written() {
+        let path = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
+        let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": {}});
+        let server = api_client::testing::Server::with([(path, claim)]);
+        let (client, mut is_first) = (server.client(), true);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let is_lost = request.uri().path().ends_with("/status") && std::mem::take(&mut is_first);
+            let client = client.clone();
+            async move {
+                let response = client.send(request).await?;
+                Ok::<_, kube::Error>(if is_lost { failure(500, "etcdserver: leader changed") } else { response })
+            }
+        });
+        let reservations = Reservations::new(Client::new(service, "a"), Arc::new(Listers::detached()));
+        let seen: ResourceClaim = object(server.get(path).unwrap());
+        let written = reservations.write_claim(&pod("p"), &seen, &AllocationResult::default()).await.unwrap();
+        assert!(is_reserved_for(&written, &pod("p").pod));
     }
 }
