@@ -62,8 +62,9 @@ pub trait Plugin: Send + Sync {
         Ok(())
     }
 
-    /// Called if no node fits. Returns a message for the pod's event, and a way to help a later attempt.
-    fn post_filter(&self, cycle: &Cycle, rejected: &Unschedulable) -> (String, Remedy) {
+    /// Called if no node fits. Returns a message for the pod's event, and a way to help a later attempt. It may add to
+    /// [`Unschedulable::plugins`], whose hints select the events for a retry.
+    fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> (String, Remedy) {
         (String::new(), Remedy::None)
     }
 

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
+const NAME: &str = "DefaultPreemption";
 /// Reason of the condition `DisruptionTarget` of victims.
 pub(crate) const PREEMPTION_REASON: &str = "PreemptionByScheduler";
 
@@ -36,10 +37,10 @@ impl Default for Args {
 
 impl Plugin for DefaultPreemption {
     fn name(&self) -> &'static str {
-        "DefaultPreemption"
+        NAME
     }
 
-    fn post_filter(&self, cycle: &Cycle, rejected: &Unschedulable) -> (String, Remedy) {
+    fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> (String, Remedy) {
         metrics().preemption_attempts.inc();
         if cycle.pod.spec().preemption_policy.as_deref() == Some("Never") {
             return ("preemption: not eligible due to preemptionPolicy=Never.".to_owned(), Remedy::None);
@@ -60,7 +61,7 @@ impl Plugin for DefaultPreemption {
 
 impl DefaultPreemption {
     /// Finds at least one candidate, or returns the reasons against all nodes.
-    fn candidates(&self, cycle: &Cycle, rejected: &Unschedulable) -> Result<Vec<Candidate>, String> {
+    fn candidates(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> Result<Vec<Candidate>, String> {
         let nodes = &rejected.resolvable;
         let share = nodes.len() * self.args.min_candidate_nodes_percentage as usize / 100;
         let wanted = share.max(self.args.min_candidate_nodes_absolute as usize);
@@ -78,12 +79,14 @@ impl DefaultPreemption {
                     respects_budgets |= candidate.violations == 0;
                     candidates.push(candidate);
                 }
-                Err(rejection) => failures.count(&(self.name(), rejection), 1),
+                Err(rejection) => failures.count(&rejection, 1),
             }
             if respects_budgets && candidates.len() >= wanted {
                 break;
             }
         }
+        // A node reports only its first rejection. A filter that rejects it even without the victims must also retry the pod.
+        rejected.plugins.extend(failures.plugins.iter().copied().filter(|plugin| *plugin != NAME));
         if candidates.is_empty() { Err(failures.message()) } else { Ok(candidates) }
     }
 }

@@ -84,7 +84,7 @@ impl Plugin for DynamicResources {
     }
 
     /// Releases the devices of an unused claim that keeps the pod from other nodes.
-    fn post_filter(&self, cycle: &Cycle, rejected: &Unschedulable) -> (String, Remedy) {
+    fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> (String, Remedy) {
         let Some(state) = &cycle.state.devices else { return (String::new(), Remedy::None) };
         let mut local =
             state.allocated.iter().filter(|claim| allocation(claim).is_some_and(|one| one.node_selector.is_some()));

@@ -59,7 +59,7 @@ impl Plugin for RecordingPlugin {
         self.at("Filter")
     }
 
-    fn post_filter(&self, _: &Cycle, _: &Unschedulable) -> (String, Remedy) {
+    fn post_filter(&self, _: &Cycle, _: &mut Unschedulable) -> (String, Remedy) {
         let _ = self.at("PostFilter");
         ("nothing helps".to_owned(), Remedy::None)
     }

@@ -1,6 +1,7 @@
 //! Selects the pods to preempt on one node, and the best of several nodes.
 
-use crate::framework::{Cycle, Rejection};
+use super::NAME;
+use crate::framework::{Cycle, PluginRejection, Rejection};
 use crate::pod_info::PodInfo;
 use api_client::selector::{matches_labels, selector_size, selects_all};
 use api_client::{Index, Key};
@@ -46,17 +47,17 @@ impl Candidate {
 }
 
 /// Removes all pods of lower priority, then keeps as many as possible: first those that a budget protects, then by importance.
-pub(super) fn select(cycle: &Cycle, position: usize, budgets: &mut Budgets) -> Result<Candidate, Rejection> {
+pub(super) fn select(cycle: &Cycle, position: usize, budgets: &mut Budgets) -> Result<Candidate, PluginRejection> {
     let mut node = cycle.snapshot.view(position);
     if node.info.pods.len() > PODS_MAX {
-        return Err(Rejection::unresolvable("node(s) had too many pods for preemption"));
+        return Err((NAME, Rejection::unresolvable("node(s) had too many pods for preemption")));
     }
     let mut lower: Vec<_> = node.info.pods.values().filter(|other| other.priority() < cycle.pod.priority()).collect();
     if lower.is_empty() {
-        return Err(Rejection::unresolvable(NO_VICTIMS));
+        return Err((NAME, Rejection::unresolvable(NO_VICTIMS)));
     }
     lower.iter().for_each(|other| node.remove(other));
-    cycle.filter(&mut node).map_err(|(_, rejection)| rejection)?;
+    cycle.filter(&mut node)?;
     lower.sort_by_key(|other| (Reverse(importance(other)), other.uid()));
     let mut used = BTreeMap::new();
     let mut lower: Vec<_> = lower.into_iter().map(|other| (other, budgets.are_exceeded_by(other, &mut used))).collect();
@@ -70,7 +71,7 @@ pub(super) fn select(cycle: &Cycle, position: usize, budgets: &mut Budgets) -> R
             candidate.violations += usize::from(is_protected);
         }
     }
-    if candidate.victims.is_empty() { Err(Rejection::unresolvable(NO_VICTIMS)) } else { Ok(candidate) }
+    if candidate.victims.is_empty() { Err((NAME, Rejection::unresolvable(NO_VICTIMS))) } else { Ok(candidate) }
 }
 
 /// Priority, then age. A pod that has not started is the youngest.

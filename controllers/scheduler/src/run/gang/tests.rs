@@ -13,7 +13,7 @@ use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::client::Body;
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,6 +134,13 @@ impl Cluster {
         bound.sort_unstable();
         (bound.join(" "), requests.join("\n"))
     }
+}
+
+/// The words for a pod that must run in the zone of a pod with the label `app: web`, from the namespaces with these labels.
+fn near_web(namespace_labels: &Value) -> String {
+    let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}},
+        "namespaceSelector": {"matchLabels": namespace_labels}});
+    format!("spec={}", json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}))
 }
 
 // proves: SC-17
@@ -362,4 +369,17 @@ async fn a_victim_that_waits_for_its_volume_is_not_deleted() {
     }
     // The victim is in the queue again.
     assert!(requests.lines().any(|line| line.contains("/pods/low/status") && line.contains("Insufficient cpu")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_retried_when_the_filter_that_prevented_its_preemption_accepts_the_node() {
+    let cluster = Cluster::start().await;
+    cluster.set_node("n label=zone:1", 1);
+    cluster.add("low cpu=4 node=n");
+    cluster.add(&format!("p cpu=2 priority=9 {}", near_web(&json!({}))));
+    let (_, requests) = cluster.settle().await;
+    assert!(requests.contains("Insufficient cpu") && !requests.contains("/pods/low"), "{requests}");
+    cluster.add("web label=app:web priority=9 node=n");
+    let (_, requests) = cluster.settle().await;
+    assert!(requests.contains("DELETE /api/v1/namespaces/a/pods/low"), "{requests}");
 }
