@@ -74,6 +74,14 @@ impl Listers {
         forward(&self.csi_drivers, handler, |_| ClusterEvent::Storage(None));
         forward(&self.capacities, handler, |_| ClusterEvent::Storage(None));
         forward(&self.attachments, handler, |_| ClusterEvent::Storage(None));
+        let handler = Arc::clone(handler);
+        self.namespaces.on_change(move |delta| {
+            if let [Some(old), Some(new)] = delta.states()
+                && old.metadata.labels != new.metadata.labels
+            {
+                handler(&ClusterEvent::NamespaceLabels);
+            }
+        });
     }
 }
 

@@ -16,6 +16,8 @@ pub enum ClusterEvent {
         new: Arc<Node>,
     },
     NodeGone,
+    /// The labels of a namespace have changed.
+    NamespaceLabels,
     /// A pod was bound to a node, or has changed there.
     PodAdded(Arc<PodInfo>),
     /// A pod no longer counts on a node in this form: it has ended or changed, or lost its nomination.
@@ -50,7 +52,12 @@ impl ClusterEvent {
         match self {
             Self::Node { old, new } => json_bytes(&old.as_deref()) + json_bytes(&**new),
             Self::PodAdded(info) | Self::PodGone(info) => json_bytes(&*info.pod),
-            Self::NodeGone | Self::Storage(_) | Self::Devices | Self::PodGroup(_) | Self::Updated => 0,
+            Self::NodeGone
+            | Self::NamespaceLabels
+            | Self::Storage(_)
+            | Self::Devices
+            | Self::PodGroup(_)
+            | Self::Updated => 0,
         }
     }
 
@@ -60,6 +67,7 @@ impl ClusterEvent {
             Self::Node { old: None, .. } => "NodeAdd",
             Self::Node { old: Some(_), .. } => "NodeUpdate",
             Self::NodeGone => "NodeDelete",
+            Self::NamespaceLabels => "NamespaceUpdate",
             Self::PodAdded(_) => "AssignedPodAdd",
             Self::PodGone(_) => "AssignedPodDelete",
             Self::Storage(Some(_)) => "PersistentVolumeClaimUpdate",

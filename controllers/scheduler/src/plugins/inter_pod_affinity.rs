@@ -134,7 +134,7 @@ impl Plugin for InterPodAffinity {
                     || selects(other, Effect::Forbid, pod)
                     || selects(pod, Effect::Require, other)
             }
-            ClusterEvent::Updated | ClusterEvent::NodeGone => true,
+            ClusterEvent::Updated | ClusterEvent::NodeGone | ClusterEvent::NamespaceLabels => true,
             event => event.changes_node_labels(),
         })
     }

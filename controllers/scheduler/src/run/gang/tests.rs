@@ -7,7 +7,7 @@ use api_client::leader::Fence;
 use api_client::volumes::SELECTED_NODE;
 use api_client::{Informer, InformerFactory, Key};
 use daemon::Supervisor;
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -23,6 +23,7 @@ const SETTLE: Duration = Duration::from_secs(30);
 
 struct Cluster {
     nodes: Arc<Informer<Node>>,
+    namespaces: Arc<Informer<Namespace>>,
     pods: Arc<Informer<Pod>>,
     groups: Arc<Informer<PodGroup>>,
     claims: Arc<Informer<ResourceClaim>>,
@@ -86,6 +87,7 @@ impl Cluster {
         let (claims, volume_claims) = (informers.informer(&term), informers.informer(&term));
         Self {
             nodes,
+            namespaces: informers.informer(&term),
             pods: informers.informer(&term),
             groups: informers.informer(&term),
             claims,
@@ -382,4 +384,17 @@ async fn a_pod_is_retried_when_the_filter_that_prevented_its_preemption_accepts_
     cluster.add("web label=app:web priority=9 node=n");
     let (_, requests) = cluster.settle().await;
     assert!(requests.contains("DELETE /api/v1/namespaces/a/pods/low"), "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_retried_when_a_namespace_gets_the_labels_that_its_affinity_selects() {
+    let cluster = Cluster::start().await;
+    cluster.set_node("n label=zone:1", 1);
+    cluster.add("web namespace=x label=app:web node=n");
+    cluster.add(&format!("p {}", near_web(&json!({"team": "own"}))));
+    for (version, team, bound) in [("1", "other", ""), ("2", "own", "p")] {
+        let metadata = json!({"name": "x", "resourceVersion": version, "labels": {"team": team}});
+        cluster.namespaces.apply(object(json!({ "metadata": metadata })));
+        assert_eq!(cluster.settle().await.0, bound);
+    }
 }
