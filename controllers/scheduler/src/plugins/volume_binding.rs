@@ -166,9 +166,12 @@ impl Plugin for VolumeBinding {
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
-        Hint::queue_if(
-            event.changes_node_labels() || event.changes_storage_of(pod) || matches!(event, ClusterEvent::Updated),
-        )
+        Hint::queue_if(match event {
+            // A pod that was not bound releases the volumes that were promised to it, and no object changes.
+            ClusterEvent::PodGone(gone) => gone.node_name().is_empty() && claims_of_pod(&gone.pod).next().is_some(),
+            ClusterEvent::Updated => true,
+            event => event.changes_node_labels() || event.changes_storage_of(pod),
+        })
     }
 }
 

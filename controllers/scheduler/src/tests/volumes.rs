@@ -1,5 +1,6 @@
 //! Tests of the filters for volumes.
 
+use crate::framework::{ClusterEvent, Hint};
 use crate::testing::{Bench, node, object, pod};
 use api_client::Key;
 use serde_json::{Value, json};
@@ -33,6 +34,20 @@ fn exclusive_claims_and_disks_have_one_user() {
     assert_eq!(bench.schedule(&format!("p priority=1 {}", using("one"))), "preempt x on a");
     assert_eq!(bench.feasible(&format!("p {}", disk(true))), "a b");
     assert_eq!(bench.feasible(&format!("p {}", disk(false))), "a");
+}
+
+#[test]
+fn a_pod_is_retried_when_a_failed_binding_releases_its_volumes() {
+    let profile = Bench::new(&[], &[]).profiles.remove(0);
+    let waiting = pod(&format!("p {}", using("own")));
+    for (gone, expected) in [
+        (format!("q {}", using("other")), Hint::Queue),
+        (format!("q node=a {}", using("other")), Hint::Skip),
+        ("q".to_owned(), Hint::Skip),
+    ] {
+        let hint = profile.plugin("VolumeBinding").unwrap().hint(&waiting, &ClusterEvent::PodGone(pod(&gone)));
+        assert_eq!(hint, expected, "{gone}");
+    }
 }
 
 // proves: SC-12
