@@ -20,7 +20,7 @@ pub enum Permit {
 pub struct Failure {
     /// Message of the server, if it sent one.
     pub message: String,
-    /// True if the pod no longer exists, so that nothing has to be retried.
+    /// True if the pod no longer seems to exist, so that the error is not reported.
     pub pod_is_gone: bool,
 }
 

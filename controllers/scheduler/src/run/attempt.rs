@@ -179,7 +179,8 @@ impl Attempt {
     async fn fail(&self, failure: Failure) {
         metrics().attempt(self.profile.name, "error", self.since);
         if failure.pod_is_gone {
-            return self.scheduler.state.lock().queue.remove(self.pod.uid());
+            // Only the watch removes the pod from the queue, because an admission webhook can return 404 too.
+            return self.scheduler.change(|state| state.queue.reject(self.pod.uid(), BTreeSet::new(), Instant::now()));
         }
         tracing::warn!(pod = self.pod.name(), error = failure.message, "failed to schedule a pod; retrying");
         // The condition is written only if the resourceVersion matches, and the pod may have changed during a long wait.

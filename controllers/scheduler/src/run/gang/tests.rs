@@ -33,8 +33,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings, except that of the pod `forbidden`, and has no
-    /// objects. Requests for a single ResourceClaim hang.
+    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings, except those of the pods `forbidden` and `missing`,
+    /// and has no objects. Requests for a single ResourceClaim hang.
     async fn start() -> Self {
         Self::with(Config::default()).await
     }
@@ -69,6 +69,7 @@ impl Cluster {
                 }
                 let code: u16 = match path.strip_suffix("/binding") {
                     Some(target) if target.ends_with("/forbidden") => 403,
+                    Some(target) if target.ends_with("/missing") => 404,
                     Some(_) => 201,
                     None => 404,
                 };
@@ -397,4 +398,14 @@ async fn a_pod_is_retried_when_a_namespace_gets_the_labels_that_its_affinity_sel
         cluster.namespaces.apply(object(json!({ "metadata": metadata })));
         assert_eq!(cluster.settle().await.0, bound);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_that_fails_with_404_is_retried_until_the_watch_reports_the_deletion() {
+    let cluster = Cluster::start().await;
+    cluster.add("missing");
+    let (bound, _) = cluster.settle().await;
+    assert!(bound.starts_with("missing missing"), "{bound}");
+    cluster.pods.delete(&Key::new("a", "missing"));
+    assert_eq!(cluster.settle().await.0, "");
 }
