@@ -20,26 +20,23 @@ pub enum Permit {
 pub struct Failure {
     /// Message of the server, if it sent one.
     pub message: String,
-    /// True if the pod no longer seems to exist, so that the error is not reported.
-    pub pod_is_gone: bool,
 }
 
 impl Failure {
     /// Converts the error of a request for the pod itself.
     pub fn of_pod_request(error: kube::Error) -> Self {
         match error {
-            kube::Error::Api(status) => Self { pod_is_gone: status.code == 404, message: status.message },
+            kube::Error::Api(status) => Self::new(status.message),
             error => Self::new(error.to_string()),
         }
     }
 
-    /// Creates the error of a pod that still exists.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), pod_is_gone: false }
+        Self { message: message.into() }
     }
 
     /// Puts the extension point and the plugin before the message.
     pub(crate) fn at(self, point: ExtensionPoint, plugin: &str) -> Self {
-        Self { message: format!("running {point:?} plugin {plugin:?}: {}", self.message), ..self }
+        Self::new(format!("running {point:?} plugin {plugin:?}: {}", self.message))
     }
 }

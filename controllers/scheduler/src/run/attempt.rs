@@ -83,7 +83,7 @@ impl Attempt {
         {
             let mut state = self.scheduler.state.lock();
             if !state.queue.is_in_flight(self.pod.uid()) {
-                return Work::Fail(Failure { pod_is_gone: true, ..Failure::new("the pod no longer waits for a node") });
+                return Work::Fail(Failure::new("the pod no longer waits for a node"));
             }
             state.nominate(&self.pod, None);
             state.cache.assume(Arc::clone(&self.pod), &node);
@@ -178,13 +178,11 @@ impl Attempt {
 
     async fn fail(&self, failure: Failure) {
         metrics().attempt(self.profile.name, "error", self.since);
-        if failure.pod_is_gone {
-            // Only the watch removes the pod from the queue, because an admission webhook can return 404 too.
-            return self.scheduler.change(|state| state.queue.reject(self.pod.uid(), BTreeSet::new(), Instant::now()));
-        }
-        tracing::warn!(pod = self.pod.name(), error = failure.message, "failed to schedule a pod; retrying");
         // The condition is written only if the resourceVersion matches, and the pod may have changed during a long wait.
-        let pod = Arc::clone(self.scheduler.state.lock().queue.newest(self.pod.uid()).unwrap_or(&self.pod));
+        let newest = self.scheduler.state.lock().queue.newest(self.pod.uid()).cloned();
+        // The watch removes a deleted or bound pod from the queue. A 404 proves nothing, because a webhook can return it too.
+        let Some(pod) = newest else { return };
+        tracing::warn!(pod = pod.name(), error = failure.message, "failed to schedule a pod; retrying");
         Box::pin(self.requeue(&pod, "SchedulerError", failure.message, BTreeSet::new())).await;
     }
 

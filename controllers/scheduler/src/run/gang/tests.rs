@@ -404,8 +404,8 @@ async fn a_pod_is_retried_when_a_namespace_gets_the_labels_that_its_affinity_sel
 async fn a_binding_that_fails_with_404_is_retried_until_the_watch_reports_the_deletion() {
     let cluster = Cluster::start().await;
     cluster.add("missing");
-    let (bound, _) = cluster.settle().await;
-    assert!(bound.starts_with("missing missing"), "{bound}");
+    let (bound, requests) = cluster.settle().await;
+    assert!(bound.starts_with("missing missing") && requests.contains("SchedulerError"), "{requests}");
     cluster.pods.delete(&Key::new("a", "missing"));
     assert_eq!(cluster.settle().await.0, "");
 }
