@@ -17,7 +17,8 @@ use std::time::Duration;
 /// Beginnings of the API server's messages while the store elects a leader. A write with one of the first two may have taken effect.
 const ELECTION_ERRORS: [&str; 3] =
     ["etcdserver: leader changed", "etcdserver: request timed out", "etcdserver: no leader"];
-/// Retries of a request after these errors. They last 10 s; in a longer outage the scheduler loses its Lease and with it its cache.
+/// Retries of a request after these errors. They last at least 10 s. In a longer outage the scheduler loses its Lease,
+/// and the next one lists the pods again.
 const ELECTION_RETRIES_MAX: usize = 20;
 const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(500);
 
