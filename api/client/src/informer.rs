@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use tokio::sync::watch::Sender;
 use watch::Watch;
 
 const INFORMER: TaskKind = TaskKind { name: "informer", on_error: OnError::ShutDown };
@@ -68,17 +69,20 @@ type Handler<K> = Box<dyn Fn(&Delta<K>) + Send>;
 pub struct Informer<K> {
     shared: Arc<Shared<K>>,
     term: Supervisor,
+    /// Number of the term among those that have joined the watch, from 0 on.
+    term_number: u64,
 }
 
 impl<K: Cached> Informer<K> {
     /// Watches the objects that `params` selects, for this term only. Use [`InformerFactory`] for all objects of a kind.
     pub fn start(api: Api<K>, params: WatchParams, term: &Supervisor) -> Arc<Self> {
-        Self::join(Arc::new(Watch::new(api, params)), term)
+        Self::join(Arc::new(Watch::new(api, params, term)), term)
     }
 
     /// Uses a watch until the end of the term.
     fn join(watch: Arc<Watch<K>>, term: &Supervisor) -> Arc<Self> {
-        let informer = Arc::new(Self { shared: Arc::clone(&watch.shared), term: term.clone() });
+        let term_number = watch.add_term(term);
+        let informer = Arc::new(Self { shared: Arc::clone(&watch.shared), term: term.clone(), term_number });
         let user = User { watch, term: term.clone() };
         term.spawn(INFORMER, async move {
             tokio::select! {
@@ -94,7 +98,7 @@ impl<K: Cached> Informer<K> {
     pub fn detached() -> Arc<Self> {
         let shared = Shared::default();
         shared.advance(Some(0));
-        Arc::new(Self { shared: Arc::new(shared), term: Supervisor::new() })
+        Arc::new(Self { shared: Arc::new(shared), term: Supervisor::new(), term_number: 0 })
     }
 
     pub fn index(&self) -> &Index<K> {
@@ -117,15 +121,16 @@ impl<K: Cached> Informer<K> {
         handlers.push((self.term.clone(), Box::new(handler)));
     }
 
-    /// True once the first full list has arrived.
+    /// True once a full list has arrived that was requested during this term. It shows all writes of the previous leader.
     pub fn is_synced(&self) -> bool {
-        self.shared.seen.borrow().is_some()
+        self.has_seen(0) && *self.shared.listed_for.borrow() >= self.term_number
     }
 
-    /// Waits until the first full list has arrived.
+    /// Waits until [`Self::is_synced`] is true.
     pub async fn synced(&self) {
-        // The sender is part of `self`, so waiting cannot fail.
+        // The senders are part of `self`, so waiting cannot fail.
         let _ = self.shared.seen.subscribe().wait_for(Option::is_some).await;
+        let _ = self.shared.listed_for.subscribe().wait_for(|number| *number >= self.term_number).await;
     }
 
     /// True if the index shows all changes up to this resourceVersion.
@@ -151,12 +156,19 @@ struct Shared<K> {
     /// Handlers with the terms that registered them.
     handlers: Mutex<Vec<(Supervisor, Handler<K>)>>,
     /// The index shows all changes up to this resourceVersion; `None` until the first full list has arrived.
-    seen: tokio::sync::watch::Sender<Option<u64>>,
+    seen: Sender<Option<u64>>,
+    /// Number of the newest term that had joined when the last full list was requested.
+    listed_for: Sender<u64>,
 }
 
 impl<K> Default for Shared<K> {
     fn default() -> Self {
-        Self { index: Index::default(), handlers: Mutex::default(), seen: tokio::sync::watch::Sender::new(None) }
+        Self {
+            index: Index::default(),
+            handlers: Mutex::default(),
+            seen: Sender::new(None),
+            listed_for: Sender::new(0),
+        }
     }
 }
 

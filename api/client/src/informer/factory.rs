@@ -36,12 +36,13 @@ impl InformerFactory {
         Self { runtime: supervisor.runtime().cloned(), ..self }
     }
 
-    /// Returns the informer of all objects of a kind, for use during this term.
+    /// Returns the informer of all objects of a kind, for use during this term. If another term already uses it, the objects
+    /// are listed again, because its watch may lag.
     pub fn informer<K: Cached + Resource<DynamicType = ()>>(&self, term: &Supervisor) -> Arc<Informer<K>> {
         let mut watches = self.watches.lock();
         let running = watches.get(&TypeId::of::<K>()).and_then(Weak::upgrade).and_then(|watch| watch.downcast().ok());
         let watch: Arc<Watch<K>> = running.unwrap_or_else(|| {
-            let new = Arc::new(Watch::new(Api::all(self.client.clone()), WatchParams::default()));
+            let new = Arc::new(Watch::new(Api::all(self.client.clone()), WatchParams::default(), term));
             let shared: Arc<dyn Any + Send + Sync> = Arc::<Watch<K>>::clone(&new);
             watches.insert(TypeId::of::<K>(), Arc::downgrade(&shared));
             new

@@ -182,6 +182,29 @@ async fn terms_share_one_watch_and_its_objects_until_the_last_one_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_term_that_joins_a_lagging_watch_is_synced_only_after_a_new_list() {
+    let server = Server::new([
+        vec![event("ADDED", "x", "u", 1), end_of_list(5)],
+        vec![event("ADDED", "x", "u", 1), event("ADDED", "y", "v", 7), end_of_list(8)],
+    ]);
+    let (factory, terms) = (InformerFactory::new(server.client()), [Supervisor::new(), Supervisor::new()]);
+    let running = factory.informer::<ConfigMap>(&terms[0]);
+    let log = log(&running);
+    running.synced().await;
+    let known = running.index().list().remove(0);
+    assert!(factory.informer::<ConfigMap>(&terms[0]).is_synced(), "a term needs only one list");
+
+    // The first watch has ended, and the next one waits for its backoff.
+    let joined = factory.informer::<ConfigMap>(&terms[1]);
+    assert_eq!((running.is_synced(), joined.is_synced()), (true, false));
+    tokio::time::timeout(Duration::from_secs(60), joined.synced()).await.unwrap();
+    assert_eq!(*log.lock(), ["x u added", "y v added"]);
+    assert_eq!(server.starts(), [(String::new(), true), (String::new(), true)]);
+    assert!(Arc::ptr_eq(&known, &joined.index().list()[0]));
+    terms.iter().for_each(Supervisor::shut_down);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_panic_of_a_handler_ends_only_its_own_term() {
     let server = Server::new([vec![event("ADDED", "x", "u", 1), end_of_list(5)]]);
     let factory = InformerFactory::new(server.client());

@@ -3,6 +3,7 @@
 use super::decode::{self, Decoded};
 use super::{Shared, version};
 use crate::{Cached, Key, lists};
+use daemon::Supervisor;
 use futures::{AsyncBufReadExt, StreamExt, pin_mut};
 use http::HeaderValue;
 use http::header::ACCEPT_ENCODING;
@@ -13,7 +14,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
 
 /// Time between the starts of two watches if the first one ended early. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(800);
@@ -34,32 +37,63 @@ pub(super) struct Watch<K> {
     /// The resourceVersion after which the watch continues; `None` if the objects must be listed. Locked by the task that
     /// runs the watch.
     position: tokio::sync::Mutex<Option<u64>>,
+    /// Number and token of the term that has joined last.
+    newest_term: Sender<(u64, CancellationToken)>,
 }
 
 impl<K: Cached> Watch<K> {
-    pub(super) fn new(api: Api<K>, params: WatchParams) -> Self {
+    pub(super) fn new(api: Api<K>, params: WatchParams, term: &Supervisor) -> Self {
         let (request, client) = (Request::new(api.resource_url()), Client::from(api));
-        Self { client, request, params, shared: Arc::default(), position: tokio::sync::Mutex::default() }
+        let newest_term = Sender::new((0, term.token().clone()));
+        Self { client, request, params, shared: Arc::default(), position: tokio::sync::Mutex::default(), newest_term }
+    }
+
+    /// Returns the number of a term. A new term interrupts the watch, which then lists the objects again.
+    pub(super) fn add_term(&self, term: &Supervisor) -> u64 {
+        self.newest_term.send_if_modified(|newest| {
+            let is_new = newest.1 != *term.token();
+            if is_new {
+                *newest = (newest.0 + 1, term.token().clone());
+            }
+            is_new
+        });
+        self.newest_term.borrow().0
     }
 
     /// Runs the watch as soon as no other task does. Never returns.
     pub(super) async fn run(&self) {
         let mut position = self.position.lock().await;
+        let mut newest_term = self.newest_term.subscribe();
+        loop {
+            let term_number = newest_term.borrow_and_update().0;
+            if *self.shared.listed_for.borrow() < term_number {
+                *position = None;
+            }
+            tokio::select! {
+                () = self.follow_with_retries(&mut position, term_number) => {}
+                _ = newest_term.changed() => {}
+            }
+        }
+    }
+
+    /// Starts one watch after another. Never returns. Its lists count for the terms up to `term_number`.
+    async fn follow_with_retries(&self, position: &mut Option<u64>, term_number: u64) {
         let mut delay = RETRY_MIN;
         loop {
             let start = Instant::now();
-            let mut outcome = self.follow(&mut position).await;
+            let mut outcome = self.follow(position, term_number).await;
             // Many extension API servers reject `sendInitialEvents`; with 500 if their etcd is too old for it.
             if position.is_none()
                 && matches!(&outcome, Err(Error::Api(status)) if matches!(status.code, 400 | 422 | 500))
             {
-                outcome = self.list().await.map(|version| *position = version);
+                outcome = self.list(term_number).await.map(|version| *position = version);
             }
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
                 // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
                 tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
                 let seen = self.shared.seen.borrow().unwrap_or(0);
                 self.shared.advance(Some(seen));
+                self.shared.listed_for.send_replace(term_number);
             } else if let Err(error) = outcome {
                 tracing::warn!(kind = std::any::type_name::<K>(), %error, "watch failed; resuming");
                 // The server no longer has the events since that version.
@@ -77,7 +111,7 @@ impl<K: Cached> Watch<K> {
     }
 
     /// Replaces the objects by those of a list. Returns its resourceVersion.
-    async fn list(&self) -> Result<Option<u64>, Error> {
+    async fn list(&self, term_number: u64) -> Result<Option<u64>, Error> {
         let WatchParams { label_selector, field_selector, .. } = self.params.clone();
         let mut params = ListParams { label_selector, field_selector, ..ListParams::default() }.limit(PAGE_OBJECTS);
         let mut listed = BTreeSet::new();
@@ -97,13 +131,14 @@ impl<K: Cached> Watch<K> {
                 let version = page.resource_version.and_then(|version| version.parse().ok());
                 self.shared.delete_missing(&listed);
                 self.shared.advance(Some(version.unwrap_or(0)));
+                self.shared.listed_for.send_replace(term_number);
                 return Ok(version);
             }
         }
     }
 
     /// Applies the events of one watch until it ends. Without a position it begins with all existing objects.
-    async fn follow(&self, position: &mut Option<u64>) -> Result<(), Error> {
+    async fn follow(&self, position: &mut Option<u64>, term_number: u64) -> Result<(), Error> {
         // Keys of the initial events; `None` when they are complete.
         let mut listed = position.is_none().then(BTreeSet::new);
         let params = WatchParams { send_initial_events: position.is_none(), ..self.params.clone() };
@@ -141,6 +176,7 @@ impl<K: Cached> Watch<K> {
                         && let Some(listed) = listed.take()
                     {
                         self.shared.delete_missing(&listed);
+                        self.shared.listed_for.send_replace(term_number);
                     }
                     let version = bookmark.metadata.resource_version.parse().ok();
                     if listed.is_none() {
@@ -164,8 +200,16 @@ impl<K: Cached> Watch<K> {
 
     /// Applies an item of a list or an initial event. These are not ordered by version.
     fn apply_listed(&self, object: Decoded<K>, listed: &mut BTreeSet<Key>) {
-        listed.insert(key_of(&object));
-        self.apply(object, None);
+        let key = key_of(&object);
+        // Handlers may keep the known object, so an equal copy in the index would double its memory.
+        let is_known = self.shared.index.get(&key).zip(object.as_ref().ok()).is_some_and(|(known, new)| {
+            let (known, new) = (known.meta(), new.meta());
+            new.resource_version.is_some() && known.resource_version == new.resource_version && known.uid == new.uid
+        });
+        listed.insert(key);
+        if !is_known {
+            self.apply(object, None);
+        }
     }
 
     /// An object that cannot be decoded keeps its last known state: controllers would otherwise take it for deleted.
