@@ -2,6 +2,7 @@
 
 mod config;
 mod devices;
+mod limits;
 mod points;
 mod preemption;
 mod requests;

@@ -1,13 +1,21 @@
 //! Unsupported: rejects pods that need features that this scheduler lacks, so that no pod runs where it must not.
 
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
+use crate::plugins::node_affinity::required;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use crate::topology::{SELECTOR_SIZE_MAX, Term};
 use api_client::selector::selector_size;
+use k8s_openapi::api::core::v1::NodeAffinity;
 
 /// Affinity terms and spread constraints of one pod. Each can cause a scan of all pods while other pods wait.
 const TERMS_MAX: usize = 100;
+/// Requirements in the node affinity of one pod. They are matched against each node, also for each spread constraint.
+const NODE_REQUIREMENTS_MAX: usize = 1000;
+/// Values in these requirements. This is enough to list all nodes of a large cluster.
+const NODE_VALUES_MAX: usize = 10_000;
+/// Tolerations of one pod. They are compared with each taint of each node.
+const TOLERATIONS_MAX: usize = 1000;
 
 /// This plugin does not exist in kube-scheduler.
 pub struct Unsupported;
@@ -41,5 +49,24 @@ fn unsupported(pod: &PodInfo) -> Option<&'static str> {
     if pod.terms.iter().map(Term::selector_size).chain(of_constraints).sum::<usize>() > SELECTOR_SIZE_MAX {
         return Some("pod affinity terms and spread constraints with more than 1000 requirements and values");
     }
+    if pod.node_affinity().is_some_and(is_too_large) {
+        return Some("a node affinity with more than 1000 requirements or 10000 values");
+    }
+    if pod.tolerations().len() > TOLERATIONS_MAX {
+        return Some("more than 1000 tolerations");
+    }
     None
+}
+
+fn is_too_large(affinity: &NodeAffinity) -> bool {
+    let required_terms = required(Some(affinity)).into_iter().flat_map(|selector| &selector.node_selector_terms);
+    let preferred = affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten();
+    let (mut requirements, mut values) = (0, 0);
+    for term in required_terms.chain(preferred.map(|one| &one.preference)) {
+        let own = || term.match_expressions.iter().chain(&term.match_fields).flatten();
+        // An empty term matches no node, but is read too.
+        requirements += own().count().max(1);
+        values += own().map(|one| one.values.as_ref().map_or(0, Vec::len)).sum::<usize>();
+    }
+    requirements > NODE_REQUIREMENTS_MAX || values > NODE_VALUES_MAX
 }

@@ -1,0 +1,30 @@
+//! Tests of the work that one large pod can cause for each node.
+
+use crate::testing::Bench;
+use serde_json::{Value, json};
+
+#[test]
+fn large_node_affinities_and_lists_of_tolerations_are_not_matched_against_all_nodes() {
+    let term =
+        |values: usize| json!({"matchExpressions": [{"key": "k", "operator": "NotIn", "values": vec!["v"; values]}]});
+    let required = |terms: Vec<Value>| {
+        let selector = json!({"nodeSelectorTerms": terms});
+        json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}})
+    };
+    let preferred = |count: usize| {
+        let terms = vec![json!({"weight": 1, "preference": {}}); count];
+        json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": terms}}})
+    };
+    let tolerations = |count: usize| json!({"tolerations": vec![json!({"key": "k"}); count]});
+    for (largest, too_large) in [
+        (required(vec![term(1); 1000]), required(vec![term(1); 1001])),
+        (required(vec![term(10_000)]), required(vec![term(10_000), term(1)])),
+        (preferred(1000), preferred(1001)),
+        (tolerations(1000), tolerations(1001)),
+    ] {
+        let mut bench = Bench::new(&["a"], &[]);
+        assert_eq!(bench.schedule(&format!("p spec={largest}")), "a");
+        let found = bench.schedule(&format!("p spec={too_large}"));
+        assert!(found.contains("more than 1000"), "{found}");
+    }
+}
