@@ -46,6 +46,8 @@ impl Resources {
                 "memory" => resources.memory_bytes = value,
                 "ephemeral-storage" => resources.ephemeral_storage_bytes = value,
                 "pods" => {}
+                // A pod can list thousands of them, and each would be looked up for each node.
+                _ if value == 0 => {}
                 _ => drop(resources.extended.insert(name.clone(), value)),
             }
         }

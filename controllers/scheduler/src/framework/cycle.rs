@@ -58,7 +58,7 @@ pub struct CycleState {
     pub only_nodes: Option<(&'static str, BTreeSet<String>)>,
     pub affinity: inter_pod_affinity::State,
     pub spread: pod_topology_spread::State,
-    /// ImageLocality: images of the pod, with the share of nodes that have each.
+    /// ImageLocality: images of the pod that any node has, with the share of such nodes.
     pub images: Vec<(String, f64)>,
     pub claims: Option<volume_binding::PodClaims>,
     /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.

@@ -25,9 +25,12 @@ impl Plugin for ImageLocality {
         for image in pod.images().chain(pod.volume_images()) {
             let image = if image.rfind(':') > image.rfind('/') { image.to_owned() } else { format!("{image}:latest") };
             let share = snapshot.nodes_with_image(&image) as f64 / snapshot.nodes().len() as f64;
-            state.images.push((image, share));
+            // A name can have a megabyte, and would be hashed for each node.
+            if share > 0.0 {
+                state.images.push((image, share));
+            }
         }
-        state.images.iter().any(|(_, share)| *share > 0.0)
+        !state.images.is_empty()
     }
 
     /// A rare image counts less, so that its pods do not all go to the first node that pulled it.

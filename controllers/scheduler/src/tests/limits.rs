@@ -1,6 +1,8 @@
 //! Tests of the work that one large pod can cause for each node.
 
-use crate::testing::Bench;
+use crate::framework::{CycleState, Plugin};
+use crate::plugins::image_locality::ImageLocality;
+use crate::testing::{Bench, pod};
 use serde_json::{Value, json};
 
 #[test]
@@ -27,4 +29,21 @@ fn large_node_affinities_and_lists_of_tolerations_are_not_matched_against_all_no
         let found = bench.schedule(&format!("p spec={too_large}"));
         assert!(found.contains("more than 1000"), "{found}");
     }
+}
+
+#[test]
+fn requests_of_zero_are_not_looked_up_for_each_node() {
+    let spec = json!({"resources": {"requests": {"hugepages-1": "0", "hugepages-2": "2"}}});
+    let names: Vec<String> = pod(&format!("p spec={spec}")).requests.extended.keys().cloned().collect();
+    assert_eq!(names, ["hugepages-2"]);
+}
+
+#[test]
+fn an_image_that_no_node_has_is_not_looked_up_for_each_node() {
+    let mut bench = Bench::new(&["a image=known:1"], &[]);
+    bench.cache.refresh(&mut bench.snapshot);
+    let spec = json!({"initContainers": [{"name": "i", "image": "unknown"}]});
+    let mut state = CycleState::default();
+    assert!(ImageLocality.pre_score(&mut state, &pod(&format!("p image=known:1 spec={spec}")), &bench.snapshot, &[0]));
+    assert_eq!(state.images, [("known:1".to_owned(), 1.0)]);
 }
