@@ -35,8 +35,19 @@ impl HostPorts {
         }
     }
 
-    /// True if a pod with this port cannot run beside the existing pods.
-    pub fn conflict(&self, wanted: &HostPort) -> bool {
+    /// True if a pod with these ports, which are sorted by number, cannot run beside the existing pods.
+    /// Only the shorter list is read, because a pod can have tens of thousands of ports.
+    pub fn conflict_with_any(&self, wanted: &[HostPort]) -> bool {
+        if wanted.len() <= self.0.len() {
+            return wanted.iter().any(|one| self.conflict(one));
+        }
+        self.0.keys().any(|(number, _)| {
+            let first = wanted.partition_point(|one| one.port < *number);
+            wanted[first..].iter().take_while(|one| one.port == *number).any(|one| self.conflict(one))
+        })
+    }
+
+    fn conflict(&self, wanted: &HostPort) -> bool {
         let own = address(wanted);
         let overlap =
             |taken: &BTreeMap<String, usize>| own == ANY || taken.contains_key(own) || taken.contains_key(ANY);

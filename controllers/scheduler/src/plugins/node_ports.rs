@@ -17,7 +17,8 @@ impl Plugin for NodePorts {
     }
 
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        if pod.host_ports.iter().any(|wanted| node.host_ports().conflict(wanted)) {
+        // A trial collects the ports of its node at their first use.
+        if !pod.host_ports.is_empty() && node.host_ports().conflict_with_any(&pod.host_ports) {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())
@@ -26,8 +27,7 @@ impl Plugin for NodePorts {
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
         match event {
             ClusterEvent::PodGone(gone) => {
-                let freed = HostPorts::of(&gone.host_ports);
-                if pod.host_ports.iter().any(|wanted| freed.conflict(wanted)) { Hint::Queue } else { Hint::Skip }
+                Hint::queue_if(HostPorts::of(&gone.host_ports).conflict_with_any(&pod.host_ports))
             }
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Updated => Hint::Queue,
             _ => Hint::Skip,

@@ -1,6 +1,7 @@
 //! Tests of the work that one large pod can cause for each node.
 
 use crate::framework::{CycleState, Plugin};
+use crate::host_ports::HostPorts;
 use crate::plugins::image_locality::ImageLocality;
 use crate::testing::{Bench, pod};
 use serde_json::{Value, json};
@@ -46,4 +47,15 @@ fn an_image_that_no_node_has_is_not_looked_up_for_each_node() {
     let mut state = CycleState::default();
     assert!(ImageLocality.pre_score(&mut state, &pod(&format!("p image=known:1 spec={spec}")), &bench.snapshot, &[0]));
     assert_eq!(state.images, [("known:1".to_owned(), 1.0)]);
+}
+
+#[test]
+fn the_host_ports_of_a_large_pod_are_not_read_for_each_node() {
+    let ports: Vec<String> = (2..20_000).rev().map(|number| format!("port={number}")).collect();
+    let large = pod(&format!("p {}", ports.join(" ")));
+    let taken = |number: i32| HostPorts::of(&pod(&format!("r port={number}")).host_ports);
+    let conflicts = [1, 2, 80, 19_999, 20_000].map(|number| taken(number).conflict_with_any(&large.host_ports));
+    assert_eq!(conflicts, [false, true, true, true, false]);
+    let other = taken(1);
+    assert!((0..100_000).all(|_| !other.conflict_with_any(&large.host_ports)));
 }
