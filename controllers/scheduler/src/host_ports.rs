@@ -35,24 +35,17 @@ impl HostPorts {
         }
     }
 
-    /// True if a pod with these ports, which are sorted by number, cannot run beside the existing pods.
-    /// Only the shorter list is read, because a pod can have tens of thousands of ports.
-    pub fn conflict_with_any(&self, wanted: &[HostPort]) -> bool {
-        if wanted.len() <= self.0.len() {
-            return wanted.iter().any(|one| self.conflict(one));
-        }
-        self.0.keys().any(|(number, _)| {
-            let first = wanted.partition_point(|one| one.port < *number);
-            wanted[first..].iter().take_while(|one| one.port == *number).any(|one| self.conflict(one))
-        })
+    /// True if pods with these two sets of ports cannot run on the same node.
+    /// Only the smaller set is read, because a pod can have tens of thousands of ports or addresses.
+    pub fn conflict(&self, other: &Self) -> bool {
+        let (few, many) = if self.0.len() < other.0.len() { (self, other) } else { (other, self) };
+        few.0.iter().any(|(key, own)| many.0.get(key).is_some_and(|others| overlap(own, others)))
     }
+}
 
-    fn conflict(&self, wanted: &HostPort) -> bool {
-        let own = address(wanted);
-        let overlap =
-            |taken: &BTreeMap<String, usize>| own == ANY || taken.contains_key(own) || taken.contains_key(ANY);
-        self.0.get(&key(wanted)).is_some_and(overlap)
-    }
+fn overlap(left: &BTreeMap<String, usize>, right: &BTreeMap<String, usize>) -> bool {
+    let (few, many) = if left.len() < right.len() { (left, right) } else { (right, left) };
+    few.contains_key(ANY) || many.contains_key(ANY) || few.keys().any(|address| many.contains_key(address))
 }
 
 /// Address that stands for all addresses of the node.
@@ -87,10 +80,10 @@ mod tests {
             (port("10.0.0.1", "UDP", 53), true),
             (port("10.0.0.1", "TCP", 81), false),
         ] {
-            assert_eq!(taken.conflict(&wanted), expected, "{wanted:?}");
+            assert_eq!(taken.conflict(&HostPorts::of([&wanted])), expected, "{wanted:?}");
         }
         taken.remove(&port("", "UDP", 53));
-        assert!(taken.conflict(&port("", "UDP", 53)), "the other pod still has it");
+        assert!(taken.conflict(&HostPorts::of(&[port("", "UDP", 53)])), "the other pod still has it");
         taken.remove(&port("0.0.0.0", "UDP", 53));
         taken.remove(&port("10.0.0.1", "TCP", 80));
         assert_eq!(taken, HostPorts::default());

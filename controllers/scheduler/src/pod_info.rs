@@ -112,7 +112,7 @@ pub struct PodInfo {
     pub requests: Resources,
     /// Resources that scores count. Containers without requests have defaults here.
     pub scored: Resources,
-    /// Ports that the pod uses on its node, sorted by number.
+    /// Ports that the pod uses on its node.
     pub host_ports: Vec<HostPort>,
     /// Terms of inter-pod affinity and anti-affinity, sorted by topology key.
     pub terms: Vec<Term>,
@@ -327,7 +327,7 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
         spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always")),
     );
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    let mut ports: Vec<HostPort> = ports
+    ports
         .filter_map(|port| {
             Some(HostPort {
                 address: port.host_ip.clone().unwrap_or_default(),
@@ -335,7 +335,5 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
                 port: port.host_port.filter(|port| *port > 0)?,
             })
         })
-        .collect();
-    ports.sort_by_key(|one| one.port);
-    ports
+        .collect()
 }

@@ -1,6 +1,7 @@
 //! The scheduling cycle of one pod, and the state that plugins pass from one extension point to the next.
 
 use super::{ExtensionPoint, PluginRejection, Profile};
+use crate::host_ports::HostPorts;
 use crate::node_view::NodeView;
 use crate::plugins::{
     dynamic_resources, inter_pod_affinity, node_volume_limits, pod_topology_spread, volume_binding, volume_zone,
@@ -56,6 +57,8 @@ pub struct CycleState {
     /// The only nodes on which the pod can run, and the plugin that determined them. Other nodes are not filtered
     /// (kube-scheduler: `PreFilterResult`).
     pub only_nodes: Option<(&'static str, BTreeSet<String>)>,
+    /// NodePorts: ports of the pod.
+    pub host_ports: HostPorts,
     pub affinity: inter_pod_affinity::State,
     pub spread: pod_topology_spread::State,
     /// ImageLocality: images of the pod that any node has, with the share of such nodes.

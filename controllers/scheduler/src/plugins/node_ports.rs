@@ -4,6 +4,7 @@ use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::host_ports::HostPorts;
 use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
+use crate::snapshot::Snapshot;
 
 pub struct NodePorts;
 
@@ -16,9 +17,14 @@ impl Plugin for NodePorts {
         true
     }
 
-    fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
+    fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
+        pod.host_ports.iter().for_each(|port| state.host_ports.add(port));
+        Ok(())
+    }
+
+    fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
         // A trial collects the ports of its node at their first use.
-        if !pod.host_ports.is_empty() && node.host_ports().conflict_with_any(&pod.host_ports) {
+        if !pod.host_ports.is_empty() && node.host_ports().conflict(&state.host_ports) {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())
@@ -26,8 +32,8 @@ impl Plugin for NodePorts {
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {
         match event {
-            ClusterEvent::PodGone(gone) => {
-                Hint::queue_if(HostPorts::of(&gone.host_ports).conflict_with_any(&pod.host_ports))
+            ClusterEvent::PodGone(gone) if !gone.host_ports.is_empty() => {
+                Hint::queue_if(HostPorts::of(&gone.host_ports).conflict(&HostPorts::of(&pod.host_ports)))
             }
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Updated => Hint::Queue,
             _ => Hint::Skip,

@@ -3,6 +3,7 @@
 use crate::framework::{CycleState, Plugin};
 use crate::host_ports::HostPorts;
 use crate::plugins::image_locality::ImageLocality;
+use crate::pod_info::HostPort;
 use crate::testing::{Bench, pod};
 use serde_json::{Value, json};
 
@@ -51,11 +52,17 @@ fn an_image_that_no_node_has_is_not_looked_up_for_each_node() {
 
 #[test]
 fn the_host_ports_of_a_large_pod_are_not_read_for_each_node() {
-    let ports: Vec<String> = (2..20_000).rev().map(|number| format!("port={number}")).collect();
-    let large = pod(&format!("p {}", ports.join(" ")));
-    let taken = |number: i32| HostPorts::of(&pod(&format!("r port={number}")).host_ports);
-    let conflicts = [1, 2, 80, 19_999, 20_000].map(|number| taken(number).conflict_with_any(&large.host_ports));
-    assert_eq!(conflicts, [false, true, true, true, false]);
-    let other = taken(1);
-    assert!((0..100_000).all(|_| !other.conflict_with_any(&large.host_ports)));
+    let port = |host: i32, port: i32| HostPort {
+        address: format!("10.0.{}.{}", host / 256, host % 256),
+        protocol: "TCP".to_owned(),
+        port,
+    };
+    // Many numbers on one address, and many addresses with one number.
+    let ports: Vec<HostPort> = (1..20_000).flat_map(|number| [port(1, number), port(number, 80)]).collect();
+    let large = HostPorts::of(&ports);
+    for (taken, conflicts) in [(port(1, 81), true), (port(2, 80), true), (port(0, 80), false), (port(1, 20_000), false)]
+    {
+        let taken = HostPorts::of([&taken]);
+        assert!((0..20_000).all(|_| taken.conflict(&large) == conflicts && large.conflict(&taken) == conflicts));
+    }
 }
