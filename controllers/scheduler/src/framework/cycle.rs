@@ -61,8 +61,8 @@ pub struct CycleState {
     pub host_ports: HostPorts,
     pub affinity: inter_pod_affinity::State,
     pub spread: pod_topology_spread::State,
-    /// ImageLocality: images of the pod that any node has, with the share of such nodes.
-    pub images: Vec<(String, f64)>,
+    /// ImageLocality: images of the pod that any node has, with the share of such nodes times the number of uses.
+    pub images: BTreeMap<String, f64>,
     pub claims: Option<volume_binding::PodClaims>,
     /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.
     pub claim_users: Option<Arc<Counts>>,

@@ -27,7 +27,7 @@ impl Plugin for ImageLocality {
             let share = snapshot.nodes_with_image(&image) as f64 / snapshot.nodes().len() as f64;
             // A name can have a megabyte, and would be hashed for each node.
             if share > 0.0 {
-                state.images.push((image, share));
+                *state.images.entry(image).or_default() += share;
             }
         }
         !state.images.is_empty()

@@ -41,13 +41,13 @@ fn requests_of_zero_are_not_looked_up_for_each_node() {
 }
 
 #[test]
-fn an_image_that_no_node_has_is_not_looked_up_for_each_node() {
+fn unknown_and_repeated_images_are_not_looked_up_for_each_node() {
     let mut bench = Bench::new(&["a image=known:1"], &[]);
     bench.cache.refresh(&mut bench.snapshot);
-    let spec = json!({"initContainers": [{"name": "i", "image": "unknown"}]});
+    let spec = json!({"initContainers": [{"name": "i", "image": "unknown"}, {"name": "j", "image": "known:1"}]});
     let mut state = CycleState::default();
     assert!(ImageLocality.pre_score(&mut state, &pod(&format!("p image=known:1 spec={spec}")), &bench.snapshot, &[0]));
-    assert_eq!(state.images, [("known:1".to_owned(), 1.0)]);
+    assert_eq!(Vec::from_iter(state.images), [("known:1".to_owned(), 2.0)]);
 }
 
 #[test]
