@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::field::{Error, ErrorList, Path};
 use crate::names::{is_label_value, is_qualified_name};
 
+/// Maximum length of the value for `Gt` and `Lt`, as for a label value. A requirement with a longer value never holds.
+const BOUND_BYTES_MAX: usize = 63;
+
 /// Up to this number, values are compared one by one, which is faster than a hash lookup.
 const COMPARED_VALUES_MAX: usize = 8;
 
@@ -49,7 +52,8 @@ impl Operator {
 
     /// True if a condition with these values holds for a label with this value, or without the label for `None`.
     pub fn holds(self, value: Option<&str>, values: &[String]) -> bool {
-        let bound = || values.first()?.parse().ok();
+        // The values of a preferred node affinity are not validated, so a number can have a megabyte of leading zeros.
+        let bound = || values.first().filter(|bound| bound.len() <= BOUND_BYTES_MAX)?.parse().ok();
         self.compare(value, |value| values.iter().any(|one| one == value), bound)
     }
 

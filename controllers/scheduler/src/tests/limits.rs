@@ -4,7 +4,8 @@ use crate::framework::{CycleState, Plugin};
 use crate::host_ports::HostPorts;
 use crate::plugins::image_locality::ImageLocality;
 use crate::pod_info::HostPort;
-use crate::testing::{Bench, pod};
+use crate::testing::{Bench, node, object, pod};
+use api_client::selector::matches_term;
 use serde_json::{Value, json};
 
 #[test]
@@ -64,5 +65,13 @@ fn the_host_ports_of_a_large_pod_are_not_read_for_each_node() {
     {
         let taken = HostPorts::of([&taken]);
         assert!((0..20_000).all(|_| taken.conflict(&large) == conflicts && large.conflict(&taken) == conflicts));
+    }
+}
+
+#[test]
+fn a_long_number_in_a_node_affinity_is_not_parsed_for_each_node() {
+    for (zeros, matches) in [(63, true), (64, false)] {
+        let term = json!({"matchExpressions": [{"key": "k", "operator": "Gt", "values": ["0".repeat(zeros)]}]});
+        assert_eq!(matches_term(&object(term), &node("a label=k:1")), matches, "{zeros}");
     }
 }
