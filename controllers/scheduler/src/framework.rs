@@ -37,6 +37,12 @@ pub trait Plugin: Send + Sync {
         false
     }
 
+    /// False if the result of `filter` does not depend on the pods of the node. Preemption then calls it once for each node, and
+    /// not for each possible victim.
+    fn depends_on_pods(&self) -> bool {
+        true
+    }
+
     /// Rejects a pod that must not be queued yet.
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection> {
         Ok(())

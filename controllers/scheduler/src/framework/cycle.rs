@@ -2,6 +2,7 @@
 
 use super::{ExtensionPoint, PluginRejection, Profile};
 use crate::host_ports::HostPorts;
+use crate::node_info::NodeInfo;
 use crate::node_view::NodeView;
 use crate::plugins::{
     dynamic_resources, inter_pod_affinity, node_volume_limits, pod_topology_spread, volume_binding, volume_zone,
@@ -38,9 +39,7 @@ impl<'a> Cycle<'a> {
         let run = |node: &NodeView| {
             self.profile.first_rejection(ExtensionPoint::Filter, |plugin| plugin.filter(&self.state, self.pod, node))
         };
-        let nominated = node.info.nominated.values();
-        let nominated =
-            nominated.filter(|other| other.priority() >= self.pod.priority() && other.uid() != self.pod.uid());
+        let nominated = self.nominated_pods(node.info);
         if nominated.clone().next().is_some() {
             nominated.clone().for_each(|other| node.add(other));
             let outcome = run(node);
@@ -48,6 +47,18 @@ impl<'a> Cycle<'a> {
             outcome?;
         }
         run(node)
+    }
+
+    /// True if the pod fits after a change of the pods on a node that passed [`Self::filter`]. Adds no nominated pods.
+    pub fn still_fits(&self, node: &NodeView) -> bool {
+        let mut plugins = self.profile.plugins(ExtensionPoint::Filter).filter(|plugin| plugin.depends_on_pods());
+        plugins.all(|plugin| plugin.filter(&self.state, self.pod, node).is_ok())
+    }
+
+    /// The other pods of at least the same priority that are nominated for the node.
+    pub fn nominated_pods<'n>(&self, node: &'n NodeInfo) -> impl Iterator<Item = &'n Arc<PodInfo>> + Clone {
+        let pod = self.pod;
+        node.nominated.values().filter(move |other| other.priority() >= pod.priority() && other.uid() != pod.uid())
     }
 }
 

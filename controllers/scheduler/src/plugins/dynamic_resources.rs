@@ -63,6 +63,10 @@ impl Plugin for DynamicResources {
         "DynamicResources"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn pre_enqueue(&self, pod: &PodInfo) -> Result<(), Rejection> {
         if pod.spec().resource_claims.is_none() {
             return Ok(());

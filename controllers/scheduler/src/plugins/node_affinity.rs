@@ -22,6 +22,10 @@ impl Plugin for NodeAffinity {
         "NodeAffinity"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn is_shared(&self) -> bool {
         true
     }

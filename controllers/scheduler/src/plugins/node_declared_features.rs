@@ -22,6 +22,10 @@ impl Plugin for NodeDeclaredFeatures {
         "NodeDeclaredFeatures"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
         state.features = needed_by(pod);
         Ok(())

@@ -11,6 +11,10 @@ impl Plugin for NodeName {
         "NodeName"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn is_shared(&self) -> bool {
         true
     }

@@ -13,6 +13,10 @@ impl Plugin for NodeUnschedulable {
         "NodeUnschedulable"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn is_shared(&self) -> bool {
         true
     }

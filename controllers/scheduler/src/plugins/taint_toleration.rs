@@ -15,6 +15,10 @@ impl Plugin for TaintToleration {
         "TaintToleration"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn is_shared(&self) -> bool {
         true
     }

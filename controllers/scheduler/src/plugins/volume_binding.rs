@@ -111,6 +111,10 @@ impl Plugin for VolumeBinding {
         "VolumeBinding"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
         if claims_of_pod(&pod.pod).next().is_some() {
             state.claims = Some(self.read(pod).map_err(Rejection::unresolvable)?);

@@ -33,6 +33,10 @@ impl Plugin for VolumeZone {
         "VolumeZone"
     }
 
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
     /// Claims and volumes that are missing are reported by VolumeBinding.
     fn pre_filter(&self, state: &mut CycleState, pod: &PodInfo, _: &Snapshot) -> Result<(), Rejection> {
         let claims = distinct_claims(&pod.pod)

@@ -1,12 +1,16 @@
-//! Tests of the work that one large pod can cause for each node.
+//! Tests of the work that one large pod can cause for each node, and for each possible victim of preemption.
 
-use crate::framework::{CycleState, Plugin};
+use crate::framework::profile::Weighted;
+use crate::framework::{CycleState, DEFAULT_PROFILE, ExtensionPoint, Plugin, Profile, Rejection};
 use crate::host_ports::HostPorts;
+use crate::node_view::NodeView;
 use crate::plugins::image_locality::ImageLocality;
-use crate::pod_info::HostPort;
+use crate::pod_info::{HostPort, PodInfo};
 use crate::testing::{Bench, node, object, pod};
 use api_client::selector::matches_term;
 use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[test]
 fn large_node_affinities_and_lists_of_tolerations_are_not_matched_against_all_nodes() {
@@ -74,4 +78,52 @@ fn a_long_number_in_a_node_affinity_is_not_parsed_for_each_node() {
         let term = json!({"matchExpressions": [{"key": "k", "operator": "Gt", "values": ["0".repeat(zeros)]}]});
         assert_eq!(matches_term(&object(term), &node("a label=k:1")), matches, "{zeros}");
     }
+}
+
+/// A filter that does not depend on pods, and counts its calls.
+struct CountingFilter(AtomicUsize);
+
+impl Plugin for CountingFilter {
+    fn name(&self) -> &'static str {
+        "CountingFilter"
+    }
+
+    fn depends_on_pods(&self) -> bool {
+        false
+    }
+
+    fn filter(&self, _: &CycleState, _: &PodInfo, _: &NodeView) -> Result<(), Rejection> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[test]
+fn filters_that_do_not_depend_on_pods_are_not_repeated_for_each_possible_victim() {
+    let mut bench = Bench::new(&["a"], &["x cpu=4 node=a", "y node=a", "z node=a"]);
+    let (default, counter) = (bench.profiles.remove(0), Arc::new(CountingFilter(AtomicUsize::new(0))));
+    bench.profiles.push(Profile::new(DEFAULT_PROFILE, |point| {
+        let mut plugins = default.weighted(point).to_vec();
+        if point == ExtensionPoint::Filter {
+            plugins.push(Weighted { plugin: counter.clone(), weight: 0 });
+        }
+        plugins
+    }));
+    assert_eq!(bench.schedule("p cpu=1 priority=5"), "preempt x on a");
+    assert_eq!(counter.0.load(Ordering::Relaxed), 1);
+    for name in ["NodeUnschedulable", "TaintToleration", "NodeAffinity", "VolumeBinding", "VolumeZone"] {
+        assert!(!default.plugin(name).unwrap().depends_on_pods(), "{name}");
+    }
+}
+
+#[test]
+fn nominated_pods_count_but_are_not_added_for_each_possible_victim() {
+    let mut bench = Bench::new(&["a pods=9000"], &["x port=80 node=a", "y cpu=2 node=a", "z cpu=1 priority=1 node=a"]);
+    let mut large = PodInfo::clone(&pod("large cpu=2 priority=5"));
+    large.host_ports = vec![HostPort { address: String::new(), protocol: "TCP".to_owned(), port: 81 }; 30_000];
+    bench.cache.nominate(&Arc::new(large), Some("a"));
+    for number in 0..2400 {
+        bench.cache.confirm(&pod(&format!("m{number} node=a")));
+    }
+    assert_eq!(bench.schedule("p cpu=1 port=80 priority=5"), "preempt x y on a");
 }

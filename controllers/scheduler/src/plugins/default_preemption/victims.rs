@@ -63,10 +63,18 @@ pub(super) fn select(cycle: &Cycle, position: usize, budgets: &mut Budgets) -> R
     let mut lower: Vec<_> = lower.into_iter().map(|other| (other, budgets.are_exceeded_by(other, &mut used))).collect();
     lower.sort_by_key(|(_, is_protected)| !is_protected);
     let mut candidate = Candidate { node: node.info.name().to_owned(), victims: Vec::new(), violations: 0 };
+    // The pod must fit with and without the nominated pods. A second view avoids adding them for each possible victim.
+    let (info, mut views) = (node.info, vec![node]);
+    if cycle.nominated_pods(info).next().is_some() {
+        let mut view = cycle.snapshot.view(position);
+        lower.iter().for_each(|&(other, _)| view.remove(other));
+        cycle.nominated_pods(info).for_each(|other| view.add(other));
+        views.push(view);
+    }
     for (other, is_protected) in lower {
-        node.add(other);
-        if cycle.filter(&mut node).is_err() {
-            node.remove(other);
+        views.iter_mut().for_each(|view| view.add(other));
+        if !views.iter().all(|view| cycle.still_fits(view)) {
+            views.iter_mut().for_each(|view| view.remove(other));
             candidate.victims.push(Arc::clone(other));
             candidate.violations += usize::from(is_protected);
         }
