@@ -5,6 +5,7 @@
 
 use crate::host_ports::HostPorts;
 use crate::node_info::NodeInfo;
+use crate::plugins::node_volume_limits::CsiVolume;
 use crate::pod_info::{PodInfo, Resources};
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -30,6 +31,7 @@ struct Trial<'a> {
     changes: Vec<(&'a PodInfo, i64)>,
     /// By the id of a query. Preemption asks for them again after each change of the trial.
     tallies: RefCell<HashMap<usize, Tally<'a>>>,
+    volumes: RefCell<Volumes<'a>>,
 }
 
 /// The weights of a trial's changes for one query.
@@ -40,6 +42,18 @@ struct Tally<'a> {
     sum: i64,
     /// By the uid of a pod.
     weights: HashMap<&'a str, i64>,
+    /// Sum over the pods of the node without the changes.
+    of_node: Option<i64>,
+}
+
+/// The CSI volumes of the pods in a trial.
+#[derive(Debug, Default)]
+struct Volumes<'a> {
+    /// Number of the node's pods and of the changes in `uses`.
+    counted: usize,
+    uses: BTreeMap<CsiVolume, i64>,
+    /// By uid. A pod must remove the volumes that it added, even if its claims have changed since.
+    of_pods: HashMap<&'a str, Vec<CsiVolume>>,
 }
 
 impl<'a> NodeView<'a> {
@@ -74,6 +88,40 @@ impl<'a> NodeView<'a> {
         }
         tally.counted = trial.changes.len();
         tally.sum
+    }
+
+    /// The sum of the weights of all pods in the view. The arguments are those of [`Self::weigh_differences`].
+    pub fn weigh_pods(&self, query: usize, weigh: impl Fn(&PodInfo) -> i64) -> i64 {
+        let sum = || self.info.pods.values().map(|pod| weigh(pod)).sum::<i64>();
+        let Some(trial) = &self.trial else { return sum() };
+        let of_node = *trial.tallies.borrow_mut().entry(query).or_default().of_node.get_or_insert_with(sum);
+        of_node + self.weigh_differences(query, weigh)
+    }
+
+    /// Calls `read` with a map whose keys are the CSI volumes in use. A trial calls `of_pod` only once for each pod.
+    pub fn read_volumes<T>(
+        &self,
+        of_pod: impl Fn(&PodInfo) -> Vec<CsiVolume>,
+        read: impl FnOnce(&BTreeMap<CsiVolume, i64>) -> T,
+    ) -> T {
+        let Some(trial) = &self.trial else {
+            let uses: BTreeMap<CsiVolume, i64> = self.pods().flat_map(of_pod).map(|volume| (volume, 1)).collect();
+            return read(&uses);
+        };
+        let mut volumes = trial.volumes.borrow_mut();
+        let Volumes { counted, uses, of_pods } = &mut *volumes;
+        let of_node = self.info.pods.values().map(|pod| (&**pod, 1_i64));
+        for (pod, sign) in of_node.chain(trial.changes.iter().copied()).skip(*counted) {
+            for volume in of_pods.entry(pod.uid()).or_insert_with(|| of_pod(pod)).iter() {
+                let count = uses.entry(volume.clone()).or_default();
+                *count += sign;
+                if *count == 0 {
+                    uses.remove(volume);
+                }
+            }
+            *counted += 1;
+        }
+        read(uses)
     }
 
     pub fn is_trial(&self) -> bool {
@@ -112,6 +160,7 @@ impl<'a> NodeView<'a> {
                 pod_count,
                 changes: Vec::new(),
                 tallies: RefCell::default(),
+                volumes: RefCell::default(),
             })
         });
         trial.requested.add(&pod.requests, sign);

@@ -15,13 +15,13 @@ const CLAIMS_PER_POD_MAX: usize = 128;
 
 pub struct NodeVolumeLimits(pub Arc<Listers>);
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CsiVolume {
     driver: String,
     identity: Identity,
 }
 
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Identity {
     Handle(String),
     /// The volume will be provisioned for this claim.
@@ -51,20 +51,26 @@ impl Plugin for NodeVolumeLimits {
         if !limited.any(|driver| state.csi_volumes.iter().any(|volume| volume.driver == driver.name)) {
             return Ok(());
         }
-        let mut used: BTreeSet<CsiVolume> =
-            node.pods().flat_map(|pod| self.of_claims(pod, claims_of_pod(&pod.pod).take(CLAIMS_PER_POD_MAX))).collect();
         // A volume keeps its slot until it is detached, which can be long after the end of its pod.
         let attachments = self.0.attachments.index().on_node(node.info.name());
-        used.extend(attachments.iter().filter_map(|one| self.named(one.spec.source.persistent_volume_name.as_ref()?)));
-        for driver in &csi_node.spec.drivers {
-            let Some(limit) = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count) else { continue };
-            let is_own = |volume: &&CsiVolume| volume.driver == driver.name;
-            let added = state.csi_volumes.difference(&used).filter(is_own).count();
-            if added > 0 && added + used.iter().filter(is_own).count() > usize::try_from(limit).unwrap_or(0) {
-                return Err(Rejection::resolvable("node(s) exceed max volume count"));
+        let attached: BTreeSet<CsiVolume> =
+            attachments.iter().filter_map(|one| self.named(one.spec.source.persistent_volume_name.as_ref()?)).collect();
+        let of_pod = |pod: &PodInfo| -> Vec<CsiVolume> {
+            self.of_claims(pod, claims_of_pod(&pod.pod).take(CLAIMS_PER_POD_MAX)).collect()
+        };
+        node.read_volumes(of_pod, |used| {
+            let is_unused = |volume: &&CsiVolume| !used.contains_key(*volume);
+            for driver in &csi_node.spec.drivers {
+                let Some(limit) = driver.allocatable.as_ref().and_then(|one| one.count) else { continue };
+                let is_own = |volume: &&CsiVolume| volume.driver == driver.name;
+                let added = state.csi_volumes.difference(&attached).filter(is_own).filter(is_unused).count();
+                let present = used.keys().chain(attached.iter().filter(is_unused)).filter(is_own);
+                if added > 0 && added + present.count() > usize::try_from(limit).unwrap_or(0) {
+                    return Err(Rejection::resolvable("node(s) exceed max volume count"));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn hint(&self, pod: &PodInfo, event: &ClusterEvent) -> Hint {

@@ -50,7 +50,8 @@ impl Plugin for VolumeRestrictions {
     fn filter(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
         let conflicts =
             |(disk, is_shared): (String, bool)| state.disks.get(&disk).is_some_and(|&own| !(own && is_shared));
-        if !state.disks.is_empty() && node.pods().flat_map(disks).any(conflicts) {
+        let weigh = |other: &PodInfo| i64::from(disks(other).any(conflicts));
+        if !state.disks.is_empty() && node.weigh_pods(std::ptr::from_ref(&state.disks).addr(), weigh) > 0 {
             return Err(Rejection::resolvable("node(s) had no available disk"));
         }
         if state.claim_users.as_ref().is_some_and(|users| users.total(node) > 0) {
@@ -97,5 +98,20 @@ mod tests {
             // This pod has no disks, so the result can only come from the state.
             assert_eq!(plugin.filter(&state, &pod("p"), &NodeView::new(&info, 0)).is_ok(), fits, "{read_only:?}");
         }
+    }
+
+    #[test]
+    fn the_disks_of_running_pods_are_not_read_for_each_possible_victim() {
+        let (plugin, running) = (VolumeRestrictions(Arc::new(Listers::detached())), mounting(&[false]));
+        let (mut info, mut state) = (NodeInfo::default(), CycleState::default());
+        info.add_pod(Arc::clone(&running));
+        plugin.pre_filter(&mut state, &running, &Snapshot::default()).unwrap();
+        let mut view = NodeView::new(&info, 0);
+        view.remove(&running);
+        assert!(plugin.filter(&state, &running, &view).is_ok());
+        // No disk would conflict if it were read again.
+        state.disks = [("other".to_owned(), false)].into();
+        view.add(&running);
+        assert!(plugin.filter(&state, &running, &view).is_err());
     }
 }

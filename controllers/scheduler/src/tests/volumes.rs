@@ -185,3 +185,28 @@ fn a_pod_that_waits_for_volumes_does_not_keep_its_claims_in_memory() {
         assert_eq!((waiting.len(), Arc::strong_count(&claim)), (1, references), "{annotations}");
     }
 }
+
+#[test]
+fn the_claims_of_running_pods_are_not_read_for_each_possible_victim() {
+    let running = [("x", "shared"), ("y", "late"), ("z", "shared")];
+    let [x, y, z] = running.map(|(name, claim)| format!("{name} node=a {}", using(claim)));
+    let mut bench = Bench::new(&["a"], &[&x, &y, &z]);
+    for name in ["shared", "new"] {
+        add_claim(&bench, name, "ReadWriteMany", &json!({}));
+    }
+    let drivers = json!([{"name": "d", "allocatable": {"count": 1}}]);
+    bench.listers.csi_nodes.apply(object(json!({"metadata": {"name": "a"}, "spec": {"drivers": drivers}})));
+    let wanted = format!("p priority=1 {}", using("new"));
+    assert_eq!(bench.schedule(&wanted), "preempt x z on a");
+
+    let (wanted, victims) = (pod(&wanted), [pod(&x), pod(&z)]);
+    let mut cycle = crate::framework::Cycle::new(&bench.profiles[0], &bench.snapshot, &wanted, None);
+    cycle.profile.pre_filter(&mut cycle.state, &wanted, &bench.snapshot).unwrap();
+    let mut view = bench.snapshot.view(0);
+    view.remove(&victims[0]);
+    assert!(!cycle.still_fits(&view));
+    // This claim would take the only slot if `y` were read again.
+    add_claim(&bench, "late", "ReadWriteMany", &json!({}));
+    view.remove(&victims[1]);
+    assert!(cycle.still_fits(&view));
+}

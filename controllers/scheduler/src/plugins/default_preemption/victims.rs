@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
-/// Nodes with more pods are no candidates. The filters of volumes read all pods of the node for each possible victim.
+/// Nodes with more pods are no candidates. The filters run again for each possible victim.
 const PODS_MAX: usize = 2500;
 /// Budgets and items of their selectors that one attempt reads for the pods of a namespace. Its further pods count as protected.
 const NAMESPACE_STEPS_MAX: usize = 2_000_000;
