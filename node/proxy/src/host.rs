@@ -14,6 +14,8 @@ pub(crate) const LINK: &str = "raftsman-node";
 /// See [`local_address`]. `node_cri::supervise` repeats both addresses in the CNI configuration.
 pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
+/// Part of each route to Services. It leaves precedence to an administrator's route for the same network.
+const METRIC: &str = "metric 5353";
 /// Contains a lock file for each network namespace. The files are never removed: two processes could then lock different ones.
 const RUN_FOLDER: &str = "/run/raftsman";
 /// Other users must be able to pass through the folder, because it also has the state of the agent's containerd.
@@ -168,13 +170,18 @@ pub(crate) async fn add_route(network: IpNet, is_local: bool) -> Result<(), Erro
     Ok(())
 }
 
-/// True if the link has the routes of these networks, and their source addresses.
-pub(crate) async fn has_routes(networks: &BTreeSet<IpNet>) -> bool {
-    let Ok(routes) = run(&format!("ip route show table all dev {LINK}"), "").await else { return false };
-    networks.iter().all(|network| {
-        let (destination, source) = (network.network().to_string(), format!("src {} ", local_address(network.addr())));
-        routes.lines().any(|line| line.contains(&source) && line.split([' ', '/']).any(|word| word == destination))
-    })
+/// The networks that [`add_route`] has routed, also in an earlier run. Routes that have lost their source address are left out.
+pub(crate) async fn routed_networks() -> Result<BTreeSet<IpNet>, Error> {
+    let routes = run(&format!("ip route show table all dev {LINK}"), "").await?;
+    Ok(routes.lines().filter_map(routed_network).collect())
+}
+
+fn routed_network(line: &str) -> Option<IpNet> {
+    let destination = line.trim_start_matches("local ").split(' ').next()?;
+    // `ip` prints no prefix length for a single address.
+    let network = destination.parse::<IpNet>().or_else(|_| destination.parse::<IpAddr>().map(IpNet::from)).ok()?;
+    let has_source = line.contains(&format!("src {} ", local_address(network.addr())));
+    (has_source && line.contains(METRIC)).then_some(network)
 }
 
 pub(crate) async fn remove_route(network: IpNet, is_local: bool) {
@@ -182,9 +189,8 @@ pub(crate) async fn remove_route(network: IpNet, is_local: bool) {
     let _ = run(&format!("ip route delete {}", route(network, is_local)), "").await;
 }
 
-/// The metric leaves precedence to an administrator's route for the same network.
 fn route(network: IpNet, is_local: bool) -> String {
-    format!("{} {} dev {LINK} metric 5353", if is_local { "local" } else { "unicast" }, network.trunc())
+    format!("{} {} dev {LINK} {METRIC}", if is_local { "local" } else { "unicast" }, network.trunc())
 }
 
 async fn has_link() -> bool {

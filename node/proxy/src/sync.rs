@@ -141,18 +141,31 @@ impl Proxy {
         if !self.options.has_foreign_cni {
             host::enable_sysctls();
         }
-        if !host::has_routes(&self.networks).await {
+        self.check_routes().await;
+        if self.kernel.has_lost_rules().await {
+            tracing::warn!("another program has changed the rules of the service proxy; restoring them");
+        }
+        if let Err(error) = self.kernel.remove_drained().await {
+            tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
+        }
+    }
+
+    async fn check_routes(&mut self) {
+        let routed = host::routed_networks().await.ok();
+        if routed.as_ref().is_none_or(|routed| !routed.is_superset(&self.networks)) {
             tracing::warn!(link = host::LINK, "the routes to the networks of Services are missing; restoring them");
             match host::prepare().await {
                 Ok(()) => self.kernel.forget_routes(),
                 Err(error) => tracing::warn!(%error, "failed to restore the link of the node; retrying"),
             }
         }
-        if self.kernel.has_lost_rules().await {
-            tracing::warn!("another program has changed the rules of the service proxy; restoring them");
-        }
-        if let Err(error) = self.kernel.remove_drained().await {
-            tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
+        if self.informers.service_cidrs.is_synced() {
+            // An earlier run, possibly in another mode, has left the routes of ServiceCIDRs that were deleted since then.
+            let stale = &routed.unwrap_or_default() - &self.service_networks();
+            for network in stale {
+                host::remove_route(network, false).await;
+                host::remove_route(network, true).await;
+            }
         }
     }
 
@@ -280,7 +293,7 @@ impl Proxy {
     fn service_networks(&self) -> BTreeSet<IpNet> {
         let objects = self.informers.service_cidrs.index().list();
         let networks = objects.iter().filter_map(|object| object.spec.as_ref()?.cidrs.as_ref()).flatten();
-        networks.filter_map(|network| network.parse().ok()).collect()
+        networks.filter_map(|network| network.parse::<IpNet>().ok()).map(|network| network.trunc()).collect()
     }
 }
 

@@ -82,3 +82,17 @@ fn forwarding_and_bridge_filters_are_turned_on_without_a_new_pod() {
     lab.block_on(node.proxy.check());
     assert_eq!(lab.shell(&read), "1\n1\n1\n");
 }
+
+#[test]
+fn routes_of_an_earlier_run_to_deleted_networks_are_removed() {
+    let Some(lab) = Lab::new("old-routes") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    lab.shell("ip route add 198.51.100.0/24 dev raftsman-node src 169.254.53.53");
+    let routes = || lab.shell("ip route show table all dev raftsman-node | grep -E 'metric 5353|198.51.100'");
+    let wanted = routes();
+    for (network, is_local) in [("10.97.0.0/16", false), ("10.98.0.1/32", true), ("fd97::/112", false)] {
+        lab.block_on(crate::host::add_route(network.parse().unwrap(), is_local)).unwrap();
+    }
+    lab.block_on(node.proxy.check());
+    assert_eq!(routes(), wanted);
+}
