@@ -3,7 +3,7 @@
 //! UDP has no end of a connection: a client that keeps sending from one port would never get another backend. The messages are
 //! those of `linux/netfilter/nfnetlink_conntrack.h`.
 
-use crate::route::Protocol;
+use crate::route::{Family, Protocol};
 use crate::table::RouteChange;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
@@ -35,21 +35,38 @@ const FAMILY_BYTES: usize = 4;
 /// The kernel sends a dump in parts of at most this size.
 const PART_BYTES_MAX: usize = 32 * 1024;
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
+/// A larger [`Backlog`] is dropped before further changes are added. It grows while updates or deletions keep failing.
+const BACKLOG_FRONTENDS_MAX: usize = 100_000;
 
 /// The valid backends of frontends.
 type Valid = HashMap<SocketAddr, HashSet<SocketAddr>>;
 
-/// Must be called after the rules were changed, so that the next packet finds the new ones.
-pub(crate) async fn clean(changes: &[RouteChange]) -> io::Result<()> {
-    let backends = |change: &RouteChange| {
-        change.new.iter().flat_map(|route| route.all_backends()).map(|backend| backend.address).collect()
-    };
-    let udp = changes.iter().filter(|change| change.frontend.protocol == Protocol::Udp);
-    let valid: Valid = udp.map(|change| (change.frontend.address, backends(change))).collect();
-    if valid.is_empty() {
-        return Ok(());
+/// The UDP frontends that have changed since their stale flows were last deleted.
+#[derive(Default)]
+pub(crate) struct Backlog(Valid);
+
+impl Backlog {
+    pub(crate) fn add(&mut self, changes: &[RouteChange]) {
+        if self.0.len() > BACKLOG_FRONTENDS_MAX {
+            self.0.clear();
+        }
+        for change in changes.iter().filter(|change| change.frontend.protocol == Protocol::Udp) {
+            let backends = change.new.iter().flat_map(|route| route.all_backends());
+            self.0.insert(change.frontend.address, backends.map(|backend| backend.address).collect());
+        }
     }
-    delete(move |entry| is_stale(entry, &valid) == Some(true)).await
+
+    /// Must be called after the rules of the family were changed, so that the next packet finds the new ones. After an error the
+    /// frontends stay for the next call.
+    pub(crate) async fn clean(&mut self, family: Family) -> io::Result<()> {
+        let mut valid = self.0.clone();
+        valid.retain(|address, _| Family::of(address.ip()) == family);
+        if !valid.is_empty() {
+            delete(move |entry| is_stale(entry, &valid) == Some(true)).await?;
+            self.0.retain(|address, _| Family::of(address.ip()) != family);
+        }
+        Ok(())
+    }
 }
 
 /// Deletes the flows from and to addresses that pods have released. The firewall lets known flows pass, so a client that keeps

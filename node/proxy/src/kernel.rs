@@ -17,6 +17,7 @@ pub(crate) struct Kernel {
     /// The rules of the families that have Services; `None` if the state of the kernel is unknown.
     rules: Option<BTreeMap<Family, Rules>>,
     routed: BTreeSet<IpNet>,
+    flows: conntrack::Backlog,
 }
 
 enum Rules {
@@ -44,7 +45,13 @@ impl Kernel {
         for family in Family::ALL {
             remove_except(Some(mode), family).await;
         }
-        Self { mode, pod_cidrs: options.pod_cidrs.clone(), rules: None, routed: BTreeSet::new() }
+        Self {
+            mode,
+            pod_cidrs: options.pod_cidrs.clone(),
+            rules: None,
+            routed: BTreeSet::new(),
+            flows: conntrack::Backlog::default(),
+        }
     }
 
     /// Makes the next `apply` replace all rules by ones for these options.
@@ -53,37 +60,38 @@ impl Kernel {
     }
 
     /// Applies the latest changes of the table. The first call, and the one after an error, replace all rules.
-    pub(crate) async fn apply(&mut self, mut changes: Vec<RouteChange>, table: &Table) -> Result<(), Error> {
+    pub(crate) async fn apply(&mut self, changes: Vec<RouteChange>, table: &Table) -> Result<(), Error> {
         if self.mode == Mode::Userspace {
             return Ok(());
         }
+        let mut changes = without_sockets(changes);
+        // Also before a replacement of all rules, because the table no longer has the removed frontends.
+        self.flows.add(&changes);
         let replaces_all = self.rules.is_none();
-        let mut rules = self.rules.take().unwrap_or_else(|| {
-            changes = table.all();
-            BTreeMap::new()
-        });
+        if replaces_all {
+            changes = without_sockets(table.all());
+            self.flows.add(&changes);
+        }
+        let mut rules = self.rules.take().unwrap_or_default();
         for family in Family::ALL {
             let own = changes.iter().filter(|change| Family::of(change.frontend.address.ip()) == family);
-            let own: Vec<_> =
-                own.filter_map(|change| change.only(|route| !route.needs_socket(change.frontend))).collect();
-            if own.is_empty() {
-                if replaces_all {
-                    remove_except(None, family).await;
+            let own: Vec<RouteChange> = own.cloned().collect();
+            if !own.is_empty() {
+                let create = || match self.mode {
+                    Mode::Iptables => Rules::Iptables(Iptables::new(family, family.select(&self.pod_cidrs))),
+                    Mode::Ipvs => Rules::Ipvs(Ipvs::new(family, family.select(&self.pod_cidrs))),
+                    _ => Rules::Nftables(Nftables::new(family, family.select(&self.pod_cidrs))),
+                };
+                match rules.entry(family).or_insert_with(create) {
+                    Rules::Nftables(rules) => rules.apply(&own).await?,
+                    Rules::Iptables(rules) => rules.apply(&own).await?,
+                    Rules::Ipvs(rules) => rules.apply(&own).await?,
                 }
-                continue;
+            } else if replaces_all {
+                remove_except(None, family).await;
             }
-            let create = || match self.mode {
-                Mode::Iptables => Rules::Iptables(Iptables::new(family, family.select(&self.pod_cidrs))),
-                Mode::Ipvs => Rules::Ipvs(Ipvs::new(family, family.select(&self.pod_cidrs))),
-                _ => Rules::Nftables(Nftables::new(family, family.select(&self.pod_cidrs))),
-            };
-            match rules.entry(family).or_insert_with(create) {
-                Rules::Nftables(rules) => rules.apply(&own).await?,
-                Rules::Iptables(rules) => rules.apply(&own).await?,
-                Rules::Ipvs(rules) => rules.apply(&own).await?,
-            }
-            if let Err(error) = conntrack::clean(&own).await {
-                tracing::warn!(%error, "failed to delete stale UDP flows");
+            if let Err(error) = self.flows.clean(family).await {
+                tracing::warn!(%error, "failed to delete stale UDP flows; retrying");
             }
         }
         self.rules = Some(rules);
@@ -133,6 +141,11 @@ impl Kernel {
         self.rules = Some(all);
         Ok(())
     }
+}
+
+/// The changes of the routes that the kernel serves.
+fn without_sockets(changes: Vec<RouteChange>) -> Vec<RouteChange> {
+    changes.into_iter().filter_map(|change| change.only(|route| !route.needs_socket(change.frontend))).collect()
 }
 
 async fn remove_except(kept: Option<Mode>, family: Family) {

@@ -1,8 +1,9 @@
 //! Other programs change the network of a running node.
 
-use super::lab::Lab;
+use super::lab::{Lab, until};
 use super::services::{CLUSTER_IPS, Node, reached};
 use crate::{Mode, firewall};
+use api_client::Key;
 use serde_json::json;
 
 #[test]
@@ -95,4 +96,21 @@ fn routes_of_an_earlier_run_to_deleted_networks_are_removed() {
     }
     lab.block_on(node.proxy.check());
     assert_eq!(routes(), wanted);
+}
+
+#[test]
+fn udp_flows_end_with_a_service_that_is_deleted_during_a_failed_update() {
+    let Some(lab) = Lab::new("failed-flows") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    node.set(json!({}), &["a"]);
+    let flow = lab.flow("c", CLUSTER_IPS[0]);
+    until(&flow);
+    // The next update fails, because it does not find the chain of the previous one.
+    lab.shell(
+        "nft delete chain ip raftsman-services $(nft list table ip raftsman-services | grep -o 'version-[0-7]*')",
+    );
+    node.informers.services.delete(&Key::new("default", "web"));
+    assert!(lab.block_on(node.proxy.sync()).is_err());
+    node.sync();
+    until(|| flow().err().ok_or("the flow still reaches its endpoint"));
 }

@@ -341,7 +341,7 @@ pub(super) fn reached(lab: &Lab, from: &str, to: &str) -> String {
 
 pub(super) struct Node<'a> {
     lab: &'a Lab,
-    informers: Informers,
+    pub(super) informers: Informers,
     #[cfg_attr(not(feature = "ipvs-tests"), expect(dead_code, reason = "only `restart` reads it"))]
     options: Options,
     pub(super) proxy: Proxy,
