@@ -65,27 +65,16 @@ impl Dra {
         Ok(())
     }
 
-    /// Unprepares the claims of a pod whose containers have stopped.
+    /// Unprepares the claims of a pod whose containers have stopped. A claim that fails does not stop the others, because new pods
+    /// may be waiting for their devices.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
-        for (key, claim) in self.claims_of(pod_uid) {
+        let mut result: Result<(), String> = Ok(());
+        for claim in self.claims_of(pod_uid).into_values() {
             tokio::task::yield_now().await;
-            let _lock = self.locks.lock(key.clone()).await;
-            let is_shared = self.records.all().iter().any(|(other, all)| other != pod_uid && all.contains_key(&key));
-            if !is_shared {
-                self.prepared.lock().remove(&key);
-                for name in claim.drivers() {
-                    self.drivers.get(&name)?.unprepare(&claim.id).await?;
-                }
-            }
-            let mut rest = self.claims_of(pod_uid);
-            rest.remove(&key);
-            // A removal also works on a full disk.
-            match rest.is_empty() {
-                true => self.records.remove(pod_uid).map_err(|error| error.to_string())?,
-                false => self.records.set(pod_uid, rest)?,
-            }
+            let unprepared = self.unprepare_claim(pod_uid, &claim).await;
+            result = result.and(unprepared);
         }
-        Ok(())
+        result
     }
 
     pub(super) fn cdi_devices(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
@@ -109,6 +98,25 @@ impl Dra {
         };
         claim.prepared = Some(devices);
         self.record(pod_uid, claim)
+    }
+
+    async fn unprepare_claim(&self, pod_uid: &str, claim: &Claim) -> Result<(), String> {
+        let key = &claim.id.uid;
+        let _lock = self.locks.lock(key.clone()).await;
+        let is_shared = self.records.all().iter().any(|(other, all)| other != pod_uid && all.contains_key(key));
+        if !is_shared {
+            self.prepared.lock().remove(key);
+            for name in claim.drivers() {
+                self.drivers.get(&name)?.unprepare(&claim.id).await?;
+            }
+        }
+        let mut rest = self.claims_of(pod_uid);
+        rest.remove(key);
+        // A removal also works on a full disk.
+        match rest.is_empty() {
+            true => self.records.remove(pod_uid).map_err(|error| error.to_string()),
+            false => self.records.set(pod_uid, rest),
+        }
     }
 
     /// A claim is deallocated when its pod has ended, which can be before the driver has unprepared it.

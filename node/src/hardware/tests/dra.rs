@@ -3,8 +3,10 @@
 use super::plugin::{Server, one};
 use super::*;
 use crate::csi::messages::{PluginInfo, RegistrationStatus};
+use crate::hardware::dra::Dra;
 use crate::hardware::dra_api::*;
 use crate::hardware::dra_drivers::{ABSENCE_MAX, Drivers};
+use crate::hardware::records;
 use prost::Message;
 use std::path::Path;
 use tokio::time::Instant;
@@ -116,6 +118,23 @@ async fn a_container_with_claims_does_not_start_if_the_runtime_would_ignore_its_
     let message = "containerd 1.6.20 does not support the CDI devices of ResourceClaims";
     node.write(|write| write.body.to_string().contains(message).then_some(())).await;
     assert!(node.runtime.created().iter().all(|one| one.name == "idle"));
+}
+
+#[tokio::test]
+async fn a_missing_driver_does_not_keep_the_other_claims_of_a_pod_prepared() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([]));
+    let record = |uid: &str, driver: &str| {
+        let id = json!({"namespace": "a", "uid": uid, "name": uid});
+        json!({"id": id, "allocated": [[driver, "p", "0"]], "prepared": []})
+    };
+    let file = root.path().join("pods/a/claims.json");
+    records::write(&file, &json!({"1": record("1", "gone.io"), "2": record("2", "d.io")})).unwrap();
+    let (dra, server) = (Dra::new(api.client(), root.path(), "n1"), driver(root.path()));
+    let socket = root.path().join("plugins_registry/dra.sock");
+    let _registered = dra.drivers.register("d.io", &["v1.DRAPlugin".to_owned()], socket).unwrap();
+    assert_eq!(dra.unprepare("a").await.unwrap_err(), "DRA driver gone.io is not registered");
+    assert_eq!(calls(&server, UNPREPARE), ["2"]);
+    assert_eq!(records::read::<Value>(&file), Some(json!({"1": record("1", "gone.io")})));
 }
 
 #[tokio::test]
