@@ -14,8 +14,8 @@ pub(crate) const LINK: &str = "raftsman-node";
 /// See [`local_address`]. `node_cri::supervise` repeats both addresses in the CNI configuration.
 pub(crate) const LOCAL_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 pub(crate) const LOCAL_V6: Ipv6Addr = Ipv6Addr::new(0xfd72, 0x6166, 0x7473, 0, 0, 0, 0, 0x53);
-/// Part of each route to Services. It leaves precedence to an administrator's route for the same network.
-const METRIC: &str = "metric 5353";
+/// The metric of the routes to Services. It leaves precedence to an administrator's route for the same network.
+const METRIC: &str = "5353";
 /// Contains a lock file for each network namespace. The files are never removed: two processes could then lock different ones.
 const RUN_FOLDER: &str = "/run/raftsman";
 /// Other users must be able to pass through the folder, because it also has the state of the agent's containerd.
@@ -176,12 +176,16 @@ pub(crate) async fn routed_networks() -> Result<BTreeSet<IpNet>, Error> {
     Ok(routes.lines().filter_map(routed_network).collect())
 }
 
+/// Reads a line of `ip route show`. Returns `None` for a route that [`add_route`] cannot have made, which must not be removed.
 fn routed_network(line: &str) -> Option<IpNet> {
-    let destination = line.trim_start_matches("local ").split(' ').next()?;
-    // `ip` prints no prefix length for a single address.
+    let words = || line.trim_start_matches("local ").split_whitespace();
+    let value = |key: &str| words().skip_while(|word| *word != key).nth(1);
+    let destination = words().next()?;
+    // `ip` prints no prefix length for a single address, and omits the table `main` and the protocol `boot`.
     let network = destination.parse::<IpNet>().or_else(|_| destination.parse::<IpAddr>().map(IpNet::from)).ok()?;
-    let has_source = line.contains(&format!("src {} ", local_address(network.addr())));
-    (has_source && line.contains(METRIC)).then_some(network)
+    let source = local_address(network.addr()).to_string();
+    let is_own = ["src", "metric", "proto", "via"].map(value) == [Some(source.as_str()), Some(METRIC), None, None];
+    (is_own && value("table").is_none_or(|table| table == "local")).then_some(network)
 }
 
 pub(crate) async fn remove_route(network: IpNet, is_local: bool) {
@@ -189,8 +193,9 @@ pub(crate) async fn remove_route(network: IpNet, is_local: bool) {
     let _ = run(&format!("ip route delete {}", route(network, is_local)), "").await;
 }
 
+/// `boot` is the default protocol of a new route. Without it, a deletion would match the routes of all protocols.
 fn route(network: IpNet, is_local: bool) -> String {
-    format!("{} {} dev {LINK} {METRIC}", if is_local { "local" } else { "unicast" }, network.trunc())
+    format!("{} {} dev {LINK} proto boot metric {METRIC}", if is_local { "local" } else { "unicast" }, network.trunc())
 }
 
 async fn has_link() -> bool {

@@ -88,8 +88,15 @@ fn forwarding_and_bridge_filters_are_turned_on_without_a_new_pod() {
 fn routes_of_an_earlier_run_to_deleted_networks_are_removed() {
     let Some(lab) = Lab::new("old-routes") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
-    lab.shell("ip route add 198.51.100.0/24 dev raftsman-node src 169.254.53.53");
-    let routes = || lab.shell("ip route show table all dev raftsman-node | grep -E 'metric 5353|198.51.100'");
+    // Routes of other programs. Each differs from one of the proxy in a single attribute.
+    lab.shell(
+        "add() { ip route append $* dev raftsman-node; }
+        add 10.1.0.0/16 metric 5353
+        add 10.1.0.0/16 src 169.254.53.53 metric 53530
+        add 10.1.0.0/16 src 169.254.53.53 metric 5353 table 7
+        add 10.1.0.0/16 src 169.254.53.53 metric 5353 proto static",
+    );
+    let routes = || lab.shell("ip route show table all dev raftsman-node | grep 'metric 5353'");
     let wanted = routes();
     for (network, is_local) in [("10.97.0.0/16", false), ("10.98.0.1/32", true), ("fd97::/112", false)] {
         lab.block_on(crate::host::add_route(network.parse().unwrap(), is_local)).unwrap();
