@@ -112,6 +112,9 @@ fn udp_flows_end_with_a_service_that_is_deleted_during_a_failed_update() {
     node.set(json!({}), &["a"]);
     let flow = lab.flow("c", CLUSTER_IPS[0]);
     until(&flow);
+    // This socket gets the flow as soon as it is no longer translated.
+    lab.shell("ip address add 10.96.0.5/32 dev lo");
+    lab.serve("node", CLUSTER_IPS[0]);
     // The next update fails, because it does not find the chain of the previous one.
     lab.shell(
         "nft delete chain ip raftsman-services $(nft list table ip raftsman-services | grep -o 'version-[0-7]*')",
@@ -119,5 +122,5 @@ fn udp_flows_end_with_a_service_that_is_deleted_during_a_failed_update() {
     node.informers.services.delete(&Key::new("default", "web"));
     assert!(lab.block_on(node.proxy.sync()).is_err());
     node.sync();
-    until(|| flow().err().ok_or("the flow still reaches its endpoint"));
+    until(|| flow().ok().filter(|response| response.starts_with("node ")).ok_or("the flow keeps its endpoint"));
 }
