@@ -65,14 +65,17 @@ impl Dra {
         Ok(())
     }
 
-    /// Unprepares the claims of a pod whose containers have stopped. A claim that fails does not stop the others, because new pods
-    /// may be waiting for their devices.
+    /// Unprepares the claims of a pod whose containers have stopped. A failure does not stop the claims of other drivers, because new
+    /// pods may be waiting for their devices. The failed driver gets no further call, since each could last until its timeout.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
         let mut result: Result<(), String> = Ok(());
+        let mut failed_drivers: BTreeSet<String> = BTreeSet::new();
         for claim in self.claims_of(pod_uid).into_values() {
             tokio::task::yield_now().await;
-            let unprepared = self.unprepare_claim(pod_uid, &claim).await;
-            result = result.and(unprepared);
+            if claim.drivers().is_disjoint(&failed_drivers) {
+                let unprepared = self.unprepare_claim(pod_uid, &claim, &mut failed_drivers).await;
+                result = result.and(unprepared);
+            }
         }
         result
     }
@@ -100,14 +103,23 @@ impl Dra {
         self.record(pod_uid, claim)
     }
 
-    async fn unprepare_claim(&self, pod_uid: &str, claim: &Claim) -> Result<(), String> {
+    async fn unprepare_claim(
+        &self,
+        pod_uid: &str,
+        claim: &Claim,
+        failed_drivers: &mut BTreeSet<String>,
+    ) -> Result<(), String> {
         let key = &claim.id.uid;
         let _lock = self.locks.lock(key.clone()).await;
         let is_shared = self.records.all().iter().any(|(other, all)| other != pod_uid && all.contains_key(key));
         if !is_shared {
             self.prepared.lock().remove(key);
             for name in claim.drivers() {
-                self.drivers.get(&name)?.unprepare(&claim.id).await?;
+                let driver = self.drivers.get(&name)?;
+                if let Err(error) = driver.unprepare(&claim.id).await {
+                    failed_drivers.insert(name);
+                    return Err(error);
+                }
             }
         }
         let mut rest = self.claims_of(pod_uid);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 const PREPARE: &str = "NodePrepareResources";
 const UNPREPARE: &str = "NodeUnprepareResources";
 
-/// Starts the driver `d.io`, which fails for the claim `broken`.
+/// Starts the driver `d.io`, which cannot prepare the claim `broken` or unprepare the claim `stuck`.
 fn driver(root: &Path) -> Server {
     Server::start(&root.join("plugins_registry/dra.sock"), |path, request| {
         let uid = || ClaimsRequest::decode(request).unwrap().claims.remove(0).uid;
@@ -31,7 +31,8 @@ fn driver(root: &Path) -> Server {
                 one(PrepareResponse { claims: [(uid(), Prepared { devices: vec![device], error })].into() })
             }
             "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodeUnprepareResources" => {
-                one(UnprepareResponse { claims: [(uid(), Unprepared::default())].into() })
+                let error = if uid() == "stuck" { "on purpose" } else { "" }.to_owned();
+                one(UnprepareResponse { claims: [(uid(), Unprepared { error })].into() })
             }
             _ => one(()),
         }
@@ -128,13 +129,18 @@ async fn a_missing_driver_does_not_keep_the_other_claims_of_a_pod_prepared() {
         json!({"id": id, "allocated": [[driver, "p", "0"]], "prepared": []})
     };
     let file = root.path().join("pods/a/claims.json");
-    records::write(&file, &json!({"1": record("1", "gone.io"), "2": record("2", "d.io")})).unwrap();
+    let mut claims = json!({"1": record("1", "gone.io")});
+    for uid in ["2", "stuck", "waiting"] {
+        claims[uid] = record(uid, "d.io");
+    }
+    records::write(&file, &claims).unwrap();
     let (dra, server) = (Dra::new(api.client(), root.path(), "n1"), driver(root.path()));
     let socket = root.path().join("plugins_registry/dra.sock");
     let _registered = dra.drivers.register("d.io", &["v1.DRAPlugin".to_owned()], socket).unwrap();
     assert_eq!(dra.unprepare("a").await.unwrap_err(), "DRA driver gone.io is not registered");
-    assert_eq!(calls(&server, UNPREPARE), ["2"]);
-    assert_eq!(records::read::<Value>(&file), Some(json!({"1": record("1", "gone.io")})));
+    assert_eq!(calls(&server, UNPREPARE), ["2", "stuck"], "a driver gets no call after its first failure");
+    claims.as_object_mut().unwrap().remove("2");
+    assert_eq!(records::read::<Value>(&file), Some(claims));
 }
 
 #[tokio::test]
