@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail};
 use serde::de::DeserializeOwned;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -117,6 +117,26 @@ pub(crate) fn write_public(path: &Path, content: &[u8]) -> Result<()> {
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     let renamed = fs::rename(from, to).and_then(|()| File::open(to.parent().unwrap_or(to))?.sync_all());
     renamed.with_context(|| format!("cannot replace {}", to.display()))
+}
+
+/// Makes a file durable that another program has written, with its name and that of a link to it. Does nothing for a pipe, and
+/// skips file systems that cannot sync and folders that this user may not read.
+pub(crate) fn sync(path: &Path) -> Result<()> {
+    if !path.is_file() {
+        return Ok(());
+    }
+    let failed = || format!("cannot sync {}", path.display());
+    let (name, file) = (std::path::absolute(path).with_context(failed)?, fs::canonicalize(path).with_context(failed)?);
+    let skipped =
+        [ErrorKind::InvalidInput, ErrorKind::Unsupported, ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied];
+    for entry in [Some(file.as_path()), file.parent(), name.parent()].into_iter().flatten() {
+        if let Err(error) = File::open(entry).and_then(|opened| opened.sync_all())
+            && !skipped.contains(&error.kind())
+        {
+            return Err(error).with_context(failed);
+        }
+    }
+    Ok(())
 }
 
 /// Reads a secret. Fails if other users can read the file.

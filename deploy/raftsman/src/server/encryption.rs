@@ -98,6 +98,8 @@ impl Keys {
             return Ok(false);
         }
         let config = EncryptionConfig::parse(found.as_bytes()).with_context(|| file.display().to_string())?;
+        // An operator may have just written the file. The store must not have objects whose key a power loss can remove.
+        files::sync(file)?;
         self.encryption.replace(config);
         *content = Some(found);
         Ok(true)
@@ -257,6 +259,32 @@ mod tests {
         std::os::unix::fs::symlink(&own, &own).unwrap();
         let error = open(folder.path(), "secrets-encryption = true", 1).await.err().unwrap().to_string();
         assert!(error.starts_with("cannot read"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn keys_that_are_in_use_survive_a_power_loss() {
+        let folder = tempfile::tempdir().unwrap();
+        let shell = |script: &str| {
+            std::process::Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(folder.path())
+                .status()
+                .unwrap()
+                .success()
+        };
+        if !shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk") {
+            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
+        }
+        let (file, written) = (folder.path().join("disk/keys.yaml"), generate());
+        std::fs::write(&file, &written).unwrap();
+        assert!(shell("chmod 600 disk/keys.yaml"));
+        let opened = open(folder.path(), &format!("encryption-provider-config = {file:?}"), 1).await;
+        // The copy has only the data that has reached the disk.
+        assert!(shell("cp image copy; umount --lazy disk; mount -o loop copy disk"));
+        let kept = files::read(&file).ok();
+        assert!(shell("umount --lazy disk"));
+        assert!(opened.unwrap().has_file());
+        assert_eq!(kept, Some(written));
     }
 
     // proves: SE-16
