@@ -48,12 +48,7 @@ async fn discover(link: Link, file: PathBuf, known: watch::Sender<Vec<Uri>>) {
     loop {
         let updated = in_time(async {
             let listed = addresses(&endpoints.get("kubernetes").await?);
-            let servers = remembered(listed, &known.borrow());
-            if known.send_replace(servers.clone()) != servers {
-                let lines: Vec<String> = servers.iter().map(|server| format!("{server}\n")).collect();
-                files::write_public(&file, lines.concat().as_bytes())?;
-            }
-            Ok(())
+            update(listed, &known, &file)
         });
         let failure = updated.await.err();
         // This is normal until the agent has its certificate.
@@ -61,6 +56,18 @@ async fn discover(link: Link, file: PathBuf, known: watch::Sender<Vec<Uri>>) {
             failure.inspect(|error| tracing::debug!(%error, "failed to update the list of servers; retrying"));
         sleep(if failure.is_some() { PROBE_INTERVAL } else { DISCOVERY_INTERVAL }).await;
     }
+}
+
+/// Adds the listed servers to the known ones, and saves them. The next call repeats a failed write.
+fn update(listed: Vec<Uri>, known: &watch::Sender<Vec<Uri>>, file: &Path) -> Result<()> {
+    let servers = remembered(listed, &known.borrow());
+    let lines: Vec<String> = servers.iter().map(|server| format!("{server}\n")).collect();
+    let text = lines.concat();
+    known.send_replace(servers);
+    if files::read(file).unwrap_or_default() != text {
+        files::write_public(file, text.as_bytes())?;
+    }
+    Ok(())
 }
 
 fn addresses(endpoints: &Endpoints) -> Vec<Uri> {
@@ -110,4 +117,23 @@ async fn probe(link: &Link, server: Uri) -> Result<Uri> {
     // The connection is used again only after a complete response.
     timeout(PROBE_TIMEOUT, response.into_body().collect_bytes()).await??;
     Ok(server)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_servers_are_saved_when_the_disk_has_space_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, known) = (folder.path().join("servers"), watch::Sender::new(Vec::new()));
+        let listed = vec![Uri::from_static("https://10.0.0.2:6443/")];
+        // As on a full disk, the new file cannot be written.
+        std::fs::create_dir(file.with_extension("part")).unwrap();
+        assert!(update(listed.clone(), &known, &file).is_err());
+        assert_eq!(*known.borrow(), listed);
+        std::fs::remove_dir(file.with_extension("part")).unwrap();
+        update(listed, &known, &file).unwrap();
+        assert_eq!(files::read(&file).unwrap(), "https://10.0.0.2:6443/\n");
+    }
 }
