@@ -6,7 +6,7 @@ use flate2::write::GzEncoder;
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const FILE_MODE: u32 = 0o600;
@@ -34,7 +34,7 @@ pub(super) struct RotatingFile {
     file: File,
     bytes: u64,
     limit: u64,
-    /// True if the last write failed within a line.
+    /// True if the file may end within a line, after a failed write or a crash.
     is_torn: bool,
     needs_maintenance: bool,
     /// The time in the name of the last old file.
@@ -57,7 +57,8 @@ impl RotatingFile {
         let file = append(path)?;
         let (bytes, limit) = (file.metadata()?.len(), limits.bytes);
         let old = OldFiles { path: path.to_owned(), limits };
-        Ok(Self { old, file, bytes, limit, is_torn: false, needs_maintenance: true, replaced: Timestamp::UNIX_EPOCH })
+        let is_torn = ends_within_line(path, bytes);
+        Ok(Self { old, file, bytes, limit, is_torn, needs_maintenance: true, replaced: Timestamp::UNIX_EPOCH })
     }
 
     /// Appends lines, and replaces the file before a line that would make it too large.
@@ -166,6 +167,13 @@ fn append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
 }
 
+/// True if a file of this length has an incomplete last line. False if it cannot be read.
+fn ends_within_line(path: &Path, bytes: u64) -> bool {
+    let Some(offset) = bytes.checked_sub(1) else { return false };
+    let mut last = [0_u8];
+    File::open(path).and_then(|file| file.read_exact_at(&mut last, offset)).is_ok() && last[0] != b'\n'
+}
+
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
@@ -212,6 +220,16 @@ mod tests {
         let mut log = RotatingFile::open(&path, limits).unwrap();
         log.write([&b"five\n"[..]].into_iter(), time("2026-01-02T00:00:00Z")).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "four\nfive\n");
+    }
+
+    #[test]
+    fn the_first_event_after_a_crash_has_its_own_line() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("audit.log");
+        fs::write(&path, "one\ntw").unwrap();
+        let mut log = RotatingFile::open(&path, Limits::default()).unwrap();
+        log.write([&b"three\n"[..]].into_iter(), time("2026-01-01T00:00:00Z")).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "one\ntw\nthree\n");
     }
 
     #[test]
