@@ -177,10 +177,14 @@ fn ends_within_line(path: &Path, bytes: u64) -> bool {
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(COMPRESSED);
-    let target = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(name)?;
+    let target = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(&name)?;
     let mut encoder = GzEncoder::new(target, Compression::default());
-    io::copy(&mut File::open(path)?, &mut encoder)?;
-    encoder.finish()?.sync_all()?;
+    let copied = File::open(path).and_then(|mut log| io::copy(&mut log, &mut encoder));
+    if let Err(error) = copied.and_then(|_| encoder.finish()?.sync_all()) {
+        // The incomplete file may have taken the last free space, which the current log needs.
+        let _ = fs::remove_file(name);
+        return Err(error);
+    }
     fs::remove_file(path)
 }
 
@@ -271,6 +275,16 @@ mod tests {
         let file = File::open(folder.path().join(compressed)).unwrap();
         io::Read::read_to_string(&mut flate2::read::GzDecoder::new(file), &mut text).unwrap();
         assert_eq!(text, "day\n");
+    }
+
+    #[test]
+    fn a_compression_that_fills_the_disk_leaves_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("old.log");
+        fs::write(&path, "day\n").unwrap();
+        std::os::unix::fs::symlink("/dev/full", folder.path().join("old.log.gz")).unwrap();
+        assert_eq!(compress(&path).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(names(folder.path()), ["old.log"]);
     }
 
     #[test]
