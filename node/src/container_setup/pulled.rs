@@ -12,7 +12,7 @@
 //! ROOT/pulled-images/intents/NUMBER                   an `Intent` as JSON
 //! ```
 
-use crate::tasks::blocking;
+use crate::tasks::{blocking, blocking_in_place};
 use node_cri::{Error, Image, Runtime};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -210,6 +210,8 @@ impl PulledImages {
         // A pull does not take an imported image away from other namespaces.
         if let Some(id) = image_id.filter(|id| !intent.before.contains(*id) || self.has_record(id)) {
             self.record(id, namespace)?;
+            // The record must be durable before the intent is removed: without both, all pods may use the image.
+            blocking_in_place(|| File::open(&self.folder)?.sync_all())?;
         }
         self.remove(intent);
         Ok(())
