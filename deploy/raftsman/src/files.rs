@@ -126,10 +126,12 @@ pub(crate) fn sync(path: &Path) -> Result<()> {
         return Ok(());
     }
     let failed = || format!("cannot sync {}", path.display());
-    let (name, file) = (std::path::absolute(path).with_context(failed)?, fs::canonicalize(path).with_context(failed)?);
+    let name = std::path::absolute(path).with_context(failed)?;
+    // A deleted file that was passed as `/dev/fd/N` has no other name.
+    let target = fs::canonicalize(path).unwrap_or_else(|_| name.clone());
     let skipped =
         [ErrorKind::InvalidInput, ErrorKind::Unsupported, ErrorKind::ReadOnlyFilesystem, ErrorKind::PermissionDenied];
-    for entry in [Some(file.as_path()), file.parent(), name.parent()].into_iter().flatten() {
+    for entry in [Some(path), target.parent(), name.parent()].into_iter().flatten() {
         if let Err(error) = File::open(entry).and_then(|opened| opened.sync_all())
             && !skipped.contains(&error.kind())
         {
@@ -206,6 +208,7 @@ fn is_own_file(path: &Path, mode: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::fd::AsRawFd;
 
     // proves: SE-20
     #[test]
@@ -236,6 +239,12 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let error = read_private(&path).unwrap_err().to_string();
         assert!(error.ends_with("can be read by others (mode 0644): chmod 600 it"), "{error}");
+    }
+
+    #[test]
+    fn a_file_that_was_passed_as_a_descriptor_can_be_synced() {
+        let deleted = tempfile::tempfile().unwrap();
+        sync(Path::new(&format!("/proc/self/fd/{}", deleted.as_raw_fd()))).unwrap();
     }
 
     #[test]
