@@ -15,7 +15,7 @@ use api_storage::{
 };
 use backlog::Backlog;
 use futures::StreamExt;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -54,6 +54,8 @@ struct Kind {
     store: ResourceStore,
     /// The revision of the last list or event.
     revision: i64,
+    /// The resource version of each object at `revision`, by namespace and name.
+    versions: HashMap<(String, String), i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,7 @@ impl Feed {
                 Resource::new(escalation::GROUP, "v1", resource, name, !cluster).with_decoded_factor(factor(cluster)),
             ),
             revision: 0,
+            versions: HashMap::new(),
         };
         let kinds = [
             kind(Content::Role, "clusterroles", "ClusterRole", true),
@@ -119,6 +122,7 @@ impl Kind {
         let options = ListOptions { revision: ListRevision::Consistent, ..ListOptions::default() };
         let page = self.store.list(options).await?;
         self.revision = page.resource_version;
+        self.versions = page.items.iter().map(|item| (key_of(item), item.resource_version())).collect();
         for (namespace, name) in unlisted(self.known(authorizer), &page.items) {
             self.remove(authorizer, &namespace, &name);
         }
@@ -155,7 +159,7 @@ impl Kind {
                 break reason;
             }
             if watch.is_behind_cache() {
-                match self.skip_history(&mut backlog, authorizer).await {
+                match self.skip_history(&mut backlog).await {
                     Ok(current) => watch = current,
                     Err(error) => break error.to_string(),
                 }
@@ -181,11 +185,8 @@ impl Kind {
         {
             let Some(item) = item else { return Poll::Ready(Err("the server closed the watch".to_owned())) };
             match (item.kind(), item.object()) {
-                (EventKind::Added, Some(object)) => backlog.set(object, true),
-                (EventKind::Modified, Some(object)) => backlog.set(object, false),
-                (EventKind::Deleted, Some(object)) => {
-                    backlog.delete(object.namespace().unwrap_or_default(), object.name());
-                }
+                (EventKind::Added | EventKind::Modified, Some(object)) => self.queue(object, backlog),
+                (EventKind::Deleted, Some(object)) => self.queue_deletion(&key_of(object), backlog),
                 (EventKind::Error, _) => {
                     return Poll::Ready(Err(item.status().map_or_else(String::new, |status| status.message.clone())));
                 }
@@ -197,21 +198,31 @@ impl Kind {
     }
 
     /// Finds the missed changes with a list, and returns a watch of later ones. The store's history can be slower than the writes.
-    async fn skip_history(&mut self, backlog: &mut Backlog, authorizer: &Authorizer) -> Result<Watch, StorageError> {
+    async fn skip_history(&mut self, backlog: &mut Backlog) -> Result<Watch, StorageError> {
         tokio::task::yield_now().await;
         let options = ListOptions { revision: ListRevision::Consistent, ..ListOptions::default() };
         let page = self.store.list(options).await?;
-        let known: HashSet<(String, String)> = self.known(authorizer).into_iter().collect();
-        // The events of the last revision may be incomplete.
-        for item in page.items.iter().filter(|item| item.resource_version() >= self.revision) {
-            let key = (item.namespace().unwrap_or_default().to_owned(), item.name().to_owned());
-            backlog.set(item, !known.contains(&key));
+        for item in &page.items {
+            self.queue(item, backlog);
         }
-        for (namespace, name) in unlisted(known.into_iter().chain(backlog.names()).collect(), &page.items) {
-            backlog.delete(&namespace, &name);
+        for key in unlisted(self.versions.keys().cloned().collect(), &page.items) {
+            self.queue_deletion(&key, backlog);
         }
         self.revision = page.resource_version;
         self.open().await
+    }
+
+    /// Adds an object to the backlog unless its version is the known one. After a restore of etcd it can be an older one.
+    fn queue(&mut self, object: &Arc<Stored>, backlog: &mut Backlog) {
+        let known = self.versions.insert(key_of(object), object.resource_version());
+        if known != Some(object.resource_version()) {
+            backlog.set(object, known.is_none());
+        }
+    }
+
+    fn queue_deletion(&mut self, key: &(String, String), backlog: &mut Backlog) {
+        self.versions.remove(key);
+        backlog.delete(&key.0, &key.1);
     }
 
     async fn apply_next(&self, backlog: &mut Backlog, turn_bytes: &mut usize, authorizer: &Authorizer) {
@@ -256,6 +267,10 @@ impl Kind {
             Content::Binding => policy.remove_binding(namespace, name),
         });
     }
+}
+
+fn key_of(object: &Stored) -> (String, String) {
+    (object.namespace().unwrap_or_default().to_owned(), object.name().to_owned())
 }
 
 /// The pairs of namespace and name that none of the items has.
@@ -337,5 +352,30 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         }
+    }
+
+    #[tokio::test]
+    async fn bindings_that_a_restore_has_reset_to_older_versions_are_read_again() {
+        let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage(), Arc::default());
+        for name in ["kept", "new-1", "new-2", "changed"] {
+            create(&bindings, "n", name, 1).await;
+        }
+        bindings.load(&authorizer).await.unwrap();
+        let Feed { kinds: [.., restored], .. } = Feed::new(&storage(), Arc::default());
+        for name in ["kept", "changed", "deleted"] {
+            create(&restored, "n", name, 1).await;
+        }
+
+        bindings.store = restored.store;
+        let mut backlog = Backlog::default();
+        bindings.skip_history(&mut backlog).await.unwrap();
+        let (mut written, mut removed) = (Vec::new(), Vec::new());
+        while let Some((_, change)) = backlog.pop() {
+            let names = if change.object.is_some() { &mut written } else { &mut removed };
+            names.push(change.name);
+        }
+        removed.sort();
+        assert_eq!(written, ["changed", "deleted"]);
+        assert_eq!(removed, ["new-1", "new-2"]);
     }
 }

@@ -30,11 +30,6 @@ impl Backlog {
         self.changes.is_empty()
     }
 
-    /// Namespace and name of every changed object.
-    pub(super) fn names(&self) -> Vec<(String, String)> {
-        self.serials.keys().cloned().collect()
-    }
-
     /// `is_new` is true if the object did not exist before this change.
     pub(super) fn set(&mut self, object: &Arc<Stored>, is_new: bool) {
         let change = Change { name: object.name().to_owned(), object: Some(Arc::clone(object)), is_new };
