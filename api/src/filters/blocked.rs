@@ -104,7 +104,8 @@ impl Blocked {
             #[serde(default)]
             data: BTreeMap<String, String>,
         }
-        let blocks = match store(registry)?.get(Some(NAMESPACE), CONFIG_MAP, ReadRevision::Any).await {
+        // The watch can be ahead of the cache, for example if it began while an unreadable ConfigMap blocked the cache.
+        let blocks = match store(registry)?.get(Some(NAMESPACE), CONFIG_MAP, ReadRevision::Consistent).await {
             Ok(stored) => {
                 let object = serde_json::from_slice::<ConfigMap>(&stored.stored_json());
                 object.map_err(|error| Status::internal_error(error.to_string()))?.data
@@ -207,7 +208,11 @@ fn store(registry: &Registry) -> Result<&ResourceStore, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::registry::Settings;
     use ::http::Method;
+    use api_storage::{ContinueKey, NewObject, Storage};
+    use serde_json::json;
+    use store_client::MemoryStore;
 
     // proves: AD-15
     #[test]
@@ -254,5 +259,23 @@ mod tests {
         let info = RequestInfo::from_parts(&Method::GET, "/api/v1/watch/pods", "").expect("a good path");
         let headers = HeaderMap::from_iter([(USER_AGENT, vec![0xff; 100_000].try_into().expect("a header"))]);
         assert!(target(&info, &UserInfo::new("jane", ["dev"]), &headers).user_agent.capacity() < 10_000);
+    }
+
+    #[tokio::test]
+    async fn a_rule_is_loaded_before_it_has_reached_the_cache() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
+        let registry = Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings);
+        let config_maps = store(&registry).unwrap();
+        config_maps.catch_up().await.unwrap();
+        let value = json!({"metadata": {"name": CONFIG_MAP, "namespace": NAMESPACE, "uid": "1"},
+            "data": {"jane": "user=jane"}});
+        let new = NewObject { value: &value, fields: Default::default() };
+        config_maps.create(Some(NAMESPACE), CONFIG_MAP, new, None).await.unwrap();
+
+        // The task that feeds the cache has not run since the write.
+        let blocked = Blocked::default();
+        blocked.load(&registry).await.unwrap();
+        assert_eq!(blocked.count.load(Ordering::Relaxed), 1);
     }
 }
