@@ -32,6 +32,23 @@ async fn servers_do_not_rewrite_endpoints_that_have_their_addresses() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stopped_server_is_removed_from_the_slice_after_an_interrupted_removal() {
+    let (store, registry) = cluster().await;
+    let bootstrap = Bootstrap { registry: &registry, user: server() };
+    let [own, stopped] = [1, 2].map(|host| SocketAddr::from(([192, 0, 2, host], 6443)));
+    for address in [own, stopped] {
+        service::write(&bootstrap, Some(address)).await.unwrap();
+    }
+    store.lose_reply("/registry/endpointslices.discovery.k8s.io/", false);
+    assert!(service::withdraw(&bootstrap, stopped).await.is_err());
+
+    service::withdraw_crashed(&bootstrap, own).await.unwrap();
+    let slices = bootstrap.kind("discovery.k8s.io", "endpointslices").unwrap();
+    let slice = bootstrap.find(slices, "default", "kubernetes").await.unwrap().unwrap();
+    assert_eq!(slice["endpoints"], serde_json::json!([{"addresses": ["192.0.2.1"], "conditions": {"ready": true}}]));
+}
+
 #[tokio::test]
 async fn another_service_range_causes_a_warning_but_a_second_family_does_not() {
     for (range, warns) in [("10.96.0.0/24", false), ("10.96.0.0/24,fd96::/112", false), ("10.97.0.0/24", true)] {

@@ -10,7 +10,8 @@ use api_machinery::status::{Status, reason};
 use api_machinery::value;
 use bytes::Bytes;
 use serde_json::{Value, json};
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 const NAMESPACE: &str = "default";
@@ -32,11 +33,11 @@ pub(super) async fn withdraw(bootstrap: &Bootstrap<'_>, address: SocketAddr) -> 
 /// Removes the addresses of servers that neither renew their Lease nor are ready. The Lease alone does not decide,
 /// because clocks can differ, and servers with the same host name share one.
 pub(super) async fn withdraw_crashed(bootstrap: &Bootstrap<'_>, own: SocketAddr) -> Result<(), Status> {
-    let endpoints = bootstrap.find(bootstrap.kind("", "endpoints")?, NAMESPACE, NAME).await?.unwrap_or_default();
-    let listed = value::items_at(&endpoints["subsets"][0], &["addresses"]).iter();
+    let listed = listed(bootstrap).await?;
     let running = identity::running(bootstrap).await?;
     let silent: Vec<SocketAddr> = listed
-        .filter_map(|address| Some(SocketAddr::new(address["ip"].as_str()?.parse().ok()?, own.port())))
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, own.port()))
         .filter(|address| *address != own && !running.contains(&address.ip()))
         .take(CHECKS_MAX)
         .collect();
@@ -47,6 +48,16 @@ pub(super) async fn withdraw_crashed(bootstrap: &Bootstrap<'_>, own: SocketAddr)
         }
     }
     Ok(())
+}
+
+/// The addresses in the Endpoints or in the EndpointSlice. The two differ if a removal was interrupted between its writes.
+async fn listed(bootstrap: &Bootstrap<'_>) -> Result<BTreeSet<IpAddr>, Status> {
+    let endpoints = bootstrap.find(bootstrap.kind("", "endpoints")?, NAMESPACE, NAME).await?.unwrap_or_default();
+    let slices = bootstrap.kind("discovery.k8s.io", "endpointslices")?;
+    let slice = bootstrap.find(slices, NAMESPACE, NAME).await?.unwrap_or_default();
+    let in_endpoints = value::items_at(&endpoints["subsets"][0], &["addresses"]).iter().map(|one| &one["ip"]);
+    let in_slice = value::items_at(&slice, &["endpoints"]).iter().map(|one| &one["addresses"][0]);
+    Ok(in_endpoints.chain(in_slice).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok()).collect())
 }
 
 /// Probes the readiness of a server. One that is frozen or cut off from the store still accepts connections.
