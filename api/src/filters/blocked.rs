@@ -97,7 +97,7 @@ impl Blocked {
     /// Reads the rules.
     ///
     /// # Errors
-    /// Storage cannot be read.
+    /// Storage cannot be read, for example without a quorum. The last rules then stay in use.
     pub async fn load(&self, registry: &Registry) -> Result<(), Status> {
         #[derive(Deserialize)]
         struct ConfigMap {

@@ -54,7 +54,8 @@ struct Kind {
     store: ResourceStore,
     /// The revision of the last list or event.
     revision: i64,
-    /// The resource version of each object at `revision`, by namespace and name.
+    /// The resource version of each object, by namespace and name. These versions are in the policy or in the backlog, and are
+    /// never queued again. So a backlog must be applied completely before it is dropped.
     versions: HashMap<(String, String), i64>,
 }
 
