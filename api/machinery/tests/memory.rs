@@ -1,6 +1,7 @@
 //! Peak memory of decoding malicious bodies and patches, measured at the allocator. This program has only one test, because
 //! the measurement covers the whole process.
 
+use api_machinery::cel::{Budget, EvalError, Program, Type, Val};
 use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError, Format, PROBLEMS_MAX};
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::patch::{Patch, PatchType};
@@ -50,6 +51,7 @@ fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     json_patches();
     errors();
     certificate_requests();
+    matches_of_a_pattern();
 }
 
 /// Regression test: a body of 126 KiB used 134 MiB, because each duplicate was recorded with its whole path.
@@ -184,4 +186,13 @@ fn certificate_requests() {
         assert!(bytes < 16 << 20, "{bytes} bytes for a request of {}", request.len());
         assert_eq!(parsed.is_ok(), copies == 650, "{parsed:?}");
     }
+}
+
+/// The budget pays for one pass over the text, and for a thousand of its matches.
+fn matches_of_a_pattern() {
+    let program = Program::compile("text.findAll('')", &[("text", Type::String)]).expect("a valid expression");
+    let text = "a".repeat(190_000);
+    let (result, bytes) = peak(|| program.eval(&[Val::Str(&text)], &Budget::strict(20_000)).map(drop));
+    assert_eq!(result, Err(EvalError::Budget));
+    assert!(bytes < 1 << 20, "{bytes} bytes");
 }

@@ -49,9 +49,10 @@ pub(super) const TABLE: Table = &[
             // Each search can read beyond its match, where the next one begins.
             let steps = pattern.shape.match_steps(text.len() - found.end());
             a.meter.bytes(a.meter.steps_as_bytes(steps, OVERRUN_STEPS_PER_BYTE))?;
-            Ok(text.get(found.range()).unwrap_or_default())
+            a.meter.units(1)?;
+            Ok(Val::string(text.get(found.range()).unwrap_or_default()))
         });
-        a.strings(&mut found.collect::<Outcome<Vec<_>>>()?.into_iter())
+        found.collect::<Outcome<Vec<_>>>().map(Val::list)
     }),
 ];
 
