@@ -1,12 +1,14 @@
 //! Peak memory of decoding malicious bodies and patches, measured at the allocator. This program has only one test, because
 //! the measurement covers the whole process.
 
+use api_machinery::apply::{Author, Kind, Rejection, apply};
 use api_machinery::cel::{Budget, EvalError, Program, Type, Val};
 use api_machinery::codec::{self, DECODED_BYTES_MAX, DecodeError, Format, PROBLEMS_MAX};
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::patch::{Patch, PatchType};
 use api_machinery::schema::{FieldValidation, Schema, decode_body, decode_protobuf};
 use api_machinery::status::Status;
+use api_machinery::structural;
 use peak_alloc::PeakAlloc;
 use serde_json::{Value, json};
 
@@ -52,6 +54,7 @@ fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     errors();
     certificate_requests();
     matches_of_a_pattern();
+    conflict_below_a_long_key();
 }
 
 /// Regression test: a body of 126 KiB used 134 MiB, because each duplicate was recorded with its whole path.
@@ -195,4 +198,23 @@ fn matches_of_a_pattern() {
     let (result, bytes) = peak(|| program.eval(&[Val::Str(&text)], &Budget::strict(20_000)).map(drop));
     assert_eq!(result, Err(EvalError::Budget));
     assert!(bytes < 1 << 20, "{bytes} bytes");
+}
+
+fn conflict_below_a_long_key() {
+    let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let root = json!({"type": "object", "properties": {"spec": spec}});
+    let schema = &structural::schema(GroupVersionKind::new("a.io", "v1", "Thing"), &root);
+    let definition = schema.kind("a.io", "v1", "Thing").expect("the kind of the schema");
+    let api_version = "a.io/v1";
+    let kind = Kind { schema, definition, api_version, other_versions: &[], reset: &[], shown_version: None };
+    let author = |manager: &'static str| Author { manager, api_version, subresource: "", time: None };
+    let key = "k".repeat(100_000);
+    let [first, second] = [1, 2].map(|number| {
+        let nested = (0..100).fold(json!(number), |inner, _| json!({"a": inner}));
+        json!({"spec": {key.as_str(): nested}})
+    });
+    let live = apply(&kind, None, &first, &author("one"), false).expect("a valid configuration");
+    let (result, bytes) = peak(|| apply(&kind, Some(&live), &second, &author("two"), false));
+    assert!(matches!(result, Err(Rejection::Conflict(_))));
+    assert!(bytes < 50 * key.len(), "{bytes} bytes");
 }

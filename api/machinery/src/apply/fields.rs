@@ -163,17 +163,25 @@ impl FieldSet {
     /// then of those below, until the limit is reached.
     pub(super) fn paths(&self, schema: &Schema, of: Type<'_>, limit: &mut TextLimit) -> Vec<String> {
         let mut paths = Vec::new();
-        self.add_paths(schema, of, "", limit, &mut paths);
+        self.add_paths(schema, of, &mut String::new(), limit, &mut paths);
         paths
     }
 
-    fn add_paths(&self, schema: &Schema, of: Type<'_>, prefix: &str, limit: &mut TextLimit, paths: &mut Vec<String>) {
-        let path = |node: &Node| format!("{prefix}{}", shown(of, &node.step));
+    /// All levels share `prefix`, the path of this set, because a key in it can be as long as the request.
+    fn add_paths(
+        &self,
+        schema: &Schema,
+        of: Type<'_>,
+        prefix: &mut String,
+        limit: &mut TextLimit,
+        paths: &mut Vec<String>,
+    ) {
+        let prefix_bytes = prefix.len();
         for node in self.nodes.iter().filter(|node| node.contained) {
             if limit.is_full() {
                 return;
             }
-            let path = path(node);
+            let path = format!("{prefix}{}", shown(of, &node.step));
             limit.take(path.len());
             paths.push(path);
         }
@@ -181,7 +189,9 @@ impl FieldSet {
             if limit.is_full() {
                 return;
             }
-            node.below.add_paths(schema, below(schema, of, &node.step), &path(node), limit, paths);
+            prefix.push_str(&shown(of, &node.step));
+            node.below.add_paths(schema, below(schema, of, &node.step), prefix, limit, paths);
+            prefix.truncate(prefix_bytes);
         }
     }
 }
