@@ -12,10 +12,17 @@ use tokio::sync::OnceCell;
 pub(crate) struct Progress(OnceCell<bool>);
 
 impl Progress {
-    /// True if progress requests can be used.
-    pub(crate) async fn is_trusted(&self, store: &dyn Store) -> bool {
+    /// True if progress requests can be used. False also if the store rejects status requests.
+    ///
+    /// # Errors
+    /// The store is unavailable. `false` would be wrong then: a watch on the store keeps the result for as long as it runs.
+    pub(crate) async fn is_trusted(&self, store: &dyn Store) -> store_client::Result<bool> {
         let ask = async || Ok::<_, store_client::Error>(trusted(&store.status(StatusRequest {}).await?.version));
-        *self.0.get_or_try_init(ask).await.unwrap_or(&false)
+        match self.0.get_or_try_init(ask).await {
+            Ok(is_trusted) => Ok(*is_trusted),
+            Err(error) if error.retryable() => Err(error),
+            Err(_) => Ok(false),
+        }
     }
 }
 

@@ -91,7 +91,7 @@ async fn fill(cache: &Cache, store: &Arc<dyn Store>) -> Result<(), StorageError>
 }
 
 async fn follow(cache: &Cache, store: &dyn Store, progress: &Progress) -> Result<End, StorageError> {
-    let trusted = progress.is_trusted(store).await;
+    let trusted = progress.is_trusted(store).await?;
     let range = KeyRange::prefix(cache.resource.prefix());
     let start = cache.inner.lock().revision + 1;
     let mut handle = store.watch(store_ops::watch_request(range, start, false)).await?;

@@ -7,13 +7,14 @@ use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::hub::Hub;
 use crate::item::WatchItem;
+use crate::progress::Progress;
 use crate::store_ops::watch_request;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use store_client::{WatchEvent, WatchHandle};
+use store_client::{Store, WatchEvent, WatchHandle};
 use store_types::mvccpb::event::EventType;
 use store_types::{Event, KeyRange};
 use tokio::task::JoinSet;
@@ -39,14 +40,8 @@ impl Opening {
                 tokio::time::sleep(RETRY).await;
             }
             loop {
-                match store.watch(watch_request(range.clone(), revision.saturating_add(1), true)).await {
-                    Ok(handle) => {
-                        let marks = progress.is_trusted(&*store).await;
-                        let history = History { handle, marks, is_shared: false, turn_bytes: 0, waiting: None };
-                        // The progress mark arrives after the history and shows that the watch has caught up.
-                        history.request_progress();
-                        return Ok(history);
-                    }
+                match History::open(&*store, &progress, range.clone(), revision).await {
+                    Ok(history) => return Ok(history),
                     Err(error) if error.retryable() && attempts < ATTEMPTS_MAX => attempts += 1,
                     Err(error) => return Err(error.into()),
                 }
@@ -84,6 +79,20 @@ pub(crate) enum Step {
 }
 
 impl History {
+    async fn open(
+        store: &dyn Store,
+        progress: &Progress,
+        range: KeyRange,
+        revision: i64,
+    ) -> store_client::Result<Self> {
+        let marks = progress.is_trusted(store).await?;
+        let handle = store.watch(watch_request(range, revision.saturating_add(1), true)).await?;
+        let history = Self { handle, marks, is_shared: false, turn_bytes: 0, waiting: None };
+        // The progress mark arrives after the history and shows that the watch has caught up.
+        history.request_progress();
+        Ok(history)
+    }
+
     pub(crate) fn request_progress(&self) {
         if self.marks {
             self.handle.request_progress();

@@ -15,6 +15,7 @@ pub(crate) struct Flaky {
     ranges: AtomicU64,
     is_slow: AtomicBool,
     is_paused: AtomicBool,
+    fails_next_status: AtomicBool,
 }
 
 impl Default for Flaky {
@@ -26,6 +27,7 @@ impl Default for Flaky {
             ranges: AtomicU64::new(0),
             is_paused: AtomicBool::new(false),
             is_slow: AtomicBool::new(false),
+            fails_next_status: AtomicBool::new(false),
         }
     }
 }
@@ -48,6 +50,10 @@ impl Flaky {
 
     fn check_serving(&self) -> Result<()> {
         if self.is_paused.load(Ordering::SeqCst) { Err(Error::UNHEALTHY) } else { Ok(()) }
+    }
+
+    pub(crate) fn fail_next_status(&self) {
+        self.fails_next_status.store(true, Ordering::SeqCst);
     }
 
     /// Yields to other tasks during each range read and each grant of a lease.
@@ -121,6 +127,9 @@ impl Store for Flaky {
         self.inner.member_list(request).await
     }
     async fn status(&self, request: pb::StatusRequest) -> Result<pb::StatusResponse> {
+        if self.fails_next_status.swap(false, Ordering::SeqCst) {
+            return Err(Error::TIMEOUT);
+        }
         self.inner.status(request).await
     }
 }

@@ -42,6 +42,20 @@ async fn reads_stay_consistent_while_the_feed_is_interrupted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_cache_requests_progress_although_its_first_status_request_has_failed() {
+    let fixture = Fixture::cached();
+    fixture.flaky.fail_next_status();
+    let created = fixture.create("a").await.resource_version();
+    fixture.list(ListOptions { revision: ListRevision::Any, ..Default::default() }).await.unwrap();
+    // Only a progress mark takes the cache to the revision of this write.
+    let key = bytes::Bytes::from_static(b"/registry/secrets/default/other");
+    let put = store_types::etcdserverpb::PutRequest { key, ..Default::default() };
+    store_client::Store::put(&*fixture.flaky, put).await.unwrap();
+    let mut watch = fixture.watch(WatchStart::Unset).await;
+    assert_eq!(next_text(&mut watch).await, format!("ADDED a@{created}"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cache_of_a_paused_member_serves_no_reads() {
     let fixture = Fixture::cached();
     fixture.create("a").await;
