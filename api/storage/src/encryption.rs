@@ -50,10 +50,9 @@ impl Encryption {
         self.0.send_replace(Arc::new(config));
     }
 
-    /// Waits until the configuration is replaced.
-    pub(crate) async fn replaced(&self) {
-        // The sender is borrowed, so it cannot be gone.
-        let _ = self.0.subscribe().changed().await;
+    /// Reports each replacement of the configuration after this call.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<EncryptionConfig>> {
+        self.0.subscribe()
     }
 
     pub(crate) fn of(&self, resource: &Resource) -> Transformer {

@@ -40,6 +40,8 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
     let mut retry = RETRY_MIN;
     let mut filled = false;
     loop {
+        // Before the attempt, because the keys can be replaced while it reads with the old ones.
+        let mut keys = cache.encryption.subscribe();
         let followed = if filled { Ok(()) } else { fill(&cache, &store).await };
         let followed = match followed {
             Ok(()) => {
@@ -67,7 +69,7 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
                     cache.block();
                     filled = false;
                     // Another key may make the object readable.
-                    let _ = timeout(BLOCKED_RETRY, cache.encryption.replaced()).await;
+                    let _ = timeout(BLOCKED_RETRY, keys.changed()).await;
                     continue;
                 }
                 // The other members continue without this one, possibly for days. Objects and roles would become outdated.

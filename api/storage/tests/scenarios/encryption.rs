@@ -1,6 +1,6 @@
 //! Encrypted objects: rotation of keys, missing keys, and re-encryption.
 
-use crate::support::{Fixture, NAMESPACE, next_text, pod};
+use crate::support::{Fixture, NAMESPACE, next_text, pod, wait_until};
 use api_storage::{
     ContinueKey, Encryption, EncryptionConfig, ListOptions, NewObject, Outcome, Preconditions, ReadRevision, Resource,
     Storage, StorageError, WatchOptions, WatchStart,
@@ -148,6 +148,19 @@ async fn an_object_whose_key_is_missing_fails_alone_until_the_key_is_back() {
     encryption.replace(config(&["a", "b"]));
     assert_eq!(names(&server).await, ["lost", "fine"]);
     assert!(server.pods.check_consistency().await.unwrap().is_consistent());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_notices_a_key_that_is_added_while_it_is_filled() {
+    let (writer, _) = server(&Fixture::cached(), &["b"]);
+    writer.create("x").await;
+    let (server, encryption) = server(&writer, &["a"]);
+    server.flaky.slow_down();
+    let before = server.flaky.ranges();
+    server.pods.ensure_cache();
+    wait_until("the cache reads with the old keys", || server.flaky.ranges() > before).await;
+    encryption.replace(config(&["a", "b"]));
+    server.pods.catch_up().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
