@@ -141,7 +141,8 @@ impl<T: Clone + Eq + Hash> Queue<T> {
                 let mut state = self.shared.state.lock();
                 state.add_due(Instant::now());
                 if let Some(item) = state.pop() {
-                    if !state.ready.is_empty() {
+                    // Two notifications can merge into one, so another worker may have missed a key or its time.
+                    if !state.ready.is_empty() || !state.delayed.is_empty() {
                         self.shared.changed.notify_one();
                     }
                     return item;
@@ -257,6 +258,7 @@ fn backoff(failures: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
 
     #[tokio::test]
     async fn a_key_added_twice_is_returned_once() {
@@ -321,6 +323,18 @@ mod tests {
         let before = Instant::now();
         assert_eq!(queue.next().await, "slow");
         assert_eq!(before.elapsed(), Duration::from_secs(10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delayed_key_does_not_wait_for_a_busy_worker_if_two_notifications_merge() {
+        let queue = Queue::new("test");
+        let (mut first, mut second) = (Box::pin(queue.next()), Box::pin(queue.next()));
+        assert_eq!([first.as_mut().now_or_never(), second.as_mut().now_or_never()], [None, None]);
+        // One notification for both keys, as when the workers have released the lock on other threads but do not wait yet.
+        queue.shared.state.lock().delay("delayed", Instant::now() + Duration::from_secs(1));
+        queue.add("long");
+        assert_eq!(first.await, "long");
+        assert_eq!(tokio::time::timeout(Duration::from_secs(60), second).await, Ok("delayed"));
     }
 
     #[tokio::test]
