@@ -119,6 +119,22 @@ async fn an_interrupted_watch_continues_after_the_last_event() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn watches_that_end_regularly_after_some_seconds_are_resumed_at_once() {
+    let server = Server::new([vec![end_of_list(1)]]);
+    for version in 2..=11 {
+        let late = stream::once(async move {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            event("ADDED", "x", "u", version)
+        });
+        server.watches.lock().push_back(late.boxed());
+    }
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default(), &term);
+    assert!(tokio::time::timeout(Duration::from_secs(60), seen(&informer, 11)).await.is_ok());
+    term.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
 async fn changes_that_the_watch_missed_are_reported_after_a_new_list() {
     let first = vec![event("ADDED", "x", "u1", 1), event("ADDED", "y", "u2", 2), end_of_list(5)];
     let second = vec![event("ADDED", "x", "u3", 8), end_of_list(9)];

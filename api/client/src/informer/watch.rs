@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 /// Time between the starts of two watches if the first one ended early. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(800);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// A watch that ends without an error after this time has not ended early. A server without a quorum ends each after 5 to 10 s.
+const REGULAR_MIN: Duration = Duration::from_secs(4);
 /// Longest time without an event. The server ends a watch earlier (kube: 290 s), so the connection must be dead.
 const IDLE_MAX: Duration = Duration::from_secs(295);
 /// Page size of lists (client-go: 500).
@@ -88,6 +90,7 @@ impl<K: Cached> Watch<K> {
             {
                 outcome = self.list(term_number).await.map(|version| *position = version);
             }
+            let duration_min = if outcome.is_ok() { REGULAR_MIN } else { RETRY_MAX };
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
                 // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
                 tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
@@ -101,7 +104,7 @@ impl<K: Cached> Watch<K> {
                     *position = None;
                 }
             }
-            if start.elapsed() >= RETRY_MAX {
+            if start.elapsed() >= duration_min {
                 delay = RETRY_MIN;
                 continue;
             }
