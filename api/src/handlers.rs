@@ -37,6 +37,7 @@ mod update;
 mod watch;
 mod watch_body;
 mod watch_custom;
+mod watch_leader;
 mod watch_memory;
 mod watch_table;
 mod websocket;
@@ -58,6 +59,7 @@ use api_machinery::apply::{MANAGER_BYTES_MAX, is_printable};
 use api_machinery::status::Status;
 use futures::FutureExt;
 pub use kubelets::{AskError, Kubelets};
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 
@@ -70,6 +72,8 @@ pub struct Handlers {
     summaries: resource_metrics::Summaries,
     /// Cancelled when the server shuts down, which ends watches.
     closing: CancellationToken,
+    /// A child of `closing` for the watches of other processes. It is cancelled and replaced when the store has lost its leader.
+    leader_lost: Mutex<CancellationToken>,
 }
 
 /// One request to a resource.
@@ -105,6 +109,7 @@ impl Handlers {
             kubelets,
             forwarded: Forwarded::default(),
             summaries: resource_metrics::Summaries::new(),
+            leader_lost: Mutex::new(closing.child_token()),
             closing,
         }
     }

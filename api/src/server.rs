@@ -60,6 +60,7 @@ const EXTERNAL_AUTH: TaskKind = TaskKind { name: "api-external-auth", on_error: 
 const ADMISSION: TaskKind = TaskKind { name: "api-admission", on_error: OnError::ShutDown };
 const BLOCKED: TaskKind = TaskKind { name: "api-blocked-requests", on_error: OnError::ShutDown };
 const DEFINITIONS: TaskKind = TaskKind { name: "api-custom-resources", on_error: OnError::ShutDown };
+const LEADER_LOSS: TaskKind = TaskKind { name: "api-leader-loss", on_error: OnError::ShutDown };
 const DRAIN: TaskKind = TaskKind { name: "api-drain", on_error: OnError::Log };
 
 /// Failure to start the server.
@@ -245,6 +246,8 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         supervisor.spawn(FAIRNESS, fairness.run(Arc::clone(&flow_control_changed), handle.app.stop.clone()));
     }
     supervisor.spawn(AGGREGATOR, aggregator.run(handle.app.stop.clone()));
+    let (app, storage) = (Arc::clone(&handle.app), storage.clone());
+    supervisor.spawn(LEADER_LOSS, async move { app.handlers.end_watches_without_leader(&storage).await });
     let keeper = Keeper {
         registry: Arc::clone(&handle.app.registry),
         advertise,

@@ -373,6 +373,10 @@ impl Store for LocalStore {
         self.replica.state().cluster_version()
     }
 
+    fn has_lost_leader(&self) -> bool {
+        self.replica.leadership().is_leader_lost()
+    }
+
     async fn status(&self, _request: pb::StatusRequest) -> Result<pb::StatusResponse> {
         let (raft_term, leader) = self.replica.term_and_leader();
         let state = self.replica.state();

@@ -46,7 +46,7 @@ impl Call<'_> {
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
         }
         let has_revision = matches!(start, WatchStart::From(_));
-        let options = WatchOptions {
+        let mut options = WatchOptions {
             namespace: self.scope().map(str::to_owned),
             predicate: self.predicate()?,
             start,
@@ -79,9 +79,11 @@ impl Call<'_> {
         let tables = may_parse.then(|| TableFrames::new(&self.handlers.registry, &self.cx.user));
         let is_wire = custom.is_none() && output.encoding == Encoding::Json && matches!(view, EncodedView::Object);
         let encoder = (!is_wire).then(|| Encoder { kind: Arc::clone(self.shown), encoding: output.encoding, view });
-        let watch = self.kind.store()?.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
+        let store = self.kind.store()?;
+        let closing = self.limit_watch(store, &mut options);
+        let watch = store.watch(options).await.map_err(|error| self.kind.status(&error, ""))?;
         let occupied_bytes = selector_bytes + watch.key_bytes();
-        let body = WatchBody::new(watch, encoder, self.handlers.closing.clone()).of_custom(custom).of_tables(tables);
+        let body = WatchBody::new(watch, encoder, closing).of_custom(custom).of_tables(tables);
         let kept = Some(body.kept());
         let mut response =
             respond::with_body(StatusCode::OK, Body::boxed(body).occupying(occupied_bytes).keeping(kept));

@@ -304,6 +304,7 @@ fn verdict(usage: &Usage) -> Verdict {
     } else if exceeds(usage.idle(), IDLE_SECONDS + FINISH_SECONDS) {
         Verdict::End("an idle connection did not shut down")
     } else if exceeds(usage.idle(), IDLE_SECONDS)
+        || usage.is_draining()
         || (usage.user().is_none() && usage.unauthenticated_bytes() > UNAUTHENTICATED_BYTES_MAX)
     {
         Verdict::Finish

@@ -72,6 +72,7 @@ pub(crate) struct Usage {
     reset_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
     blocked_since: Mutex<Option<Instant>>,
+    is_draining: AtomicBool,
     close: CancellationToken,
 }
 
@@ -114,6 +115,7 @@ impl Default for Usage {
             table_bytes: AtomicUsize::default(),
             reset_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
+            is_draining: AtomicBool::default(),
             close: CancellationToken::new(),
         }
     }
@@ -316,6 +318,15 @@ impl Usage {
     /// For how long the socket has accepted no bytes; `None` if it accepts some.
     pub(crate) fn blocked(&self) -> Option<Duration> {
         self.blocked_since.lock().as_ref().map(Instant::elapsed)
+    }
+
+    /// Requests a graceful shutdown of the connection at its next periodic check. That delay limits the rate of new handshakes.
+    pub(crate) fn drain(&self) {
+        self.is_draining.store(true, Relaxed);
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.load(Relaxed)
     }
 
     /// Requests that the connection is closed immediately, or records that it has ended.

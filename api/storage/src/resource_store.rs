@@ -74,6 +74,11 @@ impl ResourceStore {
         self.hub.encryption.of(&self.resource).is_configured()
     }
 
+    /// True if watches get no events, because the store's member has lost its leader.
+    pub fn has_lost_leader(&self) -> bool {
+        self.hub.store.has_lost_leader()
+    }
+
     /// Opens a watch. Errors that the API reports within the event stream, such as a compacted revision, are returned as
     /// ERROR items.
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, StorageError> {

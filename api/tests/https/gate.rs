@@ -13,6 +13,7 @@ pub(crate) struct Gate {
     reads: AtomicUsize,
     /// Makes reads of CustomResourceDefinitions fail as if the store had no leader.
     pub(crate) fails_definitions: AtomicBool,
+    pub(crate) has_lost_leader: AtomicBool,
 }
 
 impl Gate {
@@ -22,6 +23,7 @@ impl Gate {
             is_open: watch::Sender::new(true),
             reads: AtomicUsize::new(0),
             fails_definitions: AtomicBool::new(false),
+            has_lost_leader: AtomicBool::new(false),
         }
     }
 
@@ -68,6 +70,10 @@ macro_rules! delegate {
                     return Err(store_client::Error::NO_LEADER);
                 }
                 self.store.range(request).await
+            }
+
+            fn has_lost_leader(&self) -> bool {
+                self.has_lost_leader.load(Ordering::SeqCst)
             }
 
             $(async fn $name(&self, request: pb::$request) -> Result<$response> {

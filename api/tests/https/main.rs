@@ -7,6 +7,7 @@ mod backend;
 mod client;
 mod fairness;
 mod gate;
+mod leader;
 mod nodes;
 mod pki;
 mod published;

@@ -57,4 +57,10 @@ pub trait Store: Send + Sync + 'static {
     fn cluster_version(&self) -> u8 {
         version::OLDEST
     }
+
+    /// True if the member in this process has had no leader for longer than an election takes. Its watches stay open, but get no
+    /// events. False for remote stores, which end their watches instead.
+    fn has_lost_leader(&self) -> bool {
+        false
+    }
 }

@@ -135,6 +135,13 @@ impl Leadership {
         async move { drop(lost.wait_for(|lost| *lost).await) }
     }
 
+    /// True from the time at which [`Self::leader_lost`] returns until there is a leader again.
+    pub(crate) fn is_leader_lost(&self) -> bool {
+        // The flag is reset up to one election timeout later.
+        let is_lost = *self.lost.borrow();
+        is_lost && self.leader_id().is_none()
+    }
+
     /// The task behind [`Self::leader_lost`]. Runs until `stop`.
     pub(super) async fn watch_loss(self, stop: CancellationToken) -> Result<(), std::convert::Infallible> {
         let mut ticks = interval(self.election_timeout);
