@@ -29,6 +29,7 @@ use std::collections::HashMap;
 pub use check::{Limits, check, check_within};
 pub use definitions::{OBJECT_META, schema};
 pub use format::add_unrecognized_formats;
+pub use normalize::convert_whole_floats;
 pub use validate::Scope;
 
 pub const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";

@@ -11,6 +11,7 @@ use api_machinery::gvk::GroupVersion;
 use api_machinery::meta;
 use api_machinery::schema::FieldValidation;
 use api_machinery::status::Status;
+use api_machinery::structural::convert_whole_floats;
 use api_machinery::value::type_of;
 use futures::FutureExt;
 use serde_json::{Map, Value};
@@ -112,7 +113,8 @@ fn decode(body: &[u8]) -> Result<Decoded, Status> {
     };
     match decoded.value {
         Value::Null => decoded.value = Value::Object(Map::new()),
-        Value::Object(_) => {}
+        // Otherwise 1.0 would conflict with a stored 1.
+        Value::Object(_) => convert_whole_floats(&mut decoded.value),
         other => {
             return Err(Status::bad_request(format!(
                 "error decoding patch: error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of \

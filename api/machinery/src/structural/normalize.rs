@@ -47,7 +47,7 @@ impl Node {
                             removed.push(name.clone())
                         }
                         Some(node) => node.prune_at(&here, value, false, unknown)?,
-                        None if keeps => {}
+                        None if keeps => convert_whole_floats(value),
                         None => {
                             if unknown.len() < PROBLEMS_MAX {
                                 unknown.push(format!("unknown field \"{}\"", here.dotted()));
@@ -65,14 +65,7 @@ impl Node {
                     node.prune_at(&At::Index(at, index), item, keeps, unknown)?;
                 }
             }
-            // Go writes 1.0 as 1, and its clients cannot read 1.0 into an integer.
-            Value::Number(number) if number.is_f64() => {
-                if let Some(whole) = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() <= WHOLE_MAX)
-                {
-                    *number = (whole as i64).into();
-                }
-            }
-            _ => {}
+            _ => convert_whole_floats(value),
         }
         Ok(())
     }
@@ -134,6 +127,20 @@ impl Node {
 
     fn counted_default(&self, used: &mut Used) -> Value {
         self.default.as_deref().inspect(|default| used.bytes += encoded_bytes(default)).cloned().unwrap_or_default()
+    }
+}
+
+/// Replaces numbers such as 1.0 by integers, at any depth. Go writes 1.0 as 1, and its clients cannot read 1.0 into an integer.
+pub fn convert_whole_floats(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(convert_whole_floats),
+        Value::Array(items) => items.iter_mut().for_each(convert_whole_floats),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().filter(|number| number.fract() == 0.0 && number.abs() <= WHOLE_MAX) {
+                *number = (whole as i64).into();
+            }
+        }
+        _ => {}
     }
 }
 

@@ -127,6 +127,22 @@ async fn an_applied_scale_keeps_the_rest_of_an_atomic_spec() {
 }
 
 #[tokio::test]
+async fn an_applied_whole_float_does_not_conflict_with_the_stored_integer() {
+    let server = Server::with_hats().await;
+    let config =
+        json!({"kind": "Hat", "apiVersion": "example.com/v1", "metadata": {"name": "a"}, "spec": {"size": 2.0}});
+    server.apply(HAT, "fieldManager=one", &config).await.expect(201);
+    server.apply(HAT, "fieldManager=two", &config).await.expect(200);
+}
+
+#[tokio::test]
+async fn whole_floats_in_unknown_fields_are_stored_as_integers() {
+    let server = Server::with_hats().await;
+    let created = server.post(HATS, &hat("a", json!({"open": {"a": 1.0, "b": [{"c": 2.0}, 0.5]}}))).await.expect(201);
+    assert_eq!(created["spec"]["open"], json!({"a": 1, "b": [{"c": 2}, 0.5]}));
+}
+
+#[tokio::test]
 async fn a_status_update_checks_only_the_status() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({"open": {"m": -1}}))).await.expect(201);
