@@ -261,7 +261,11 @@ impl Call<'_> {
     async fn subresource(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let info = &self.cx.info;
         let Some(subresource) = self.kind.info.subresource(info.subresource()) else {
-            return Err(Status::unknown_resource());
+            // For custom kinds, kube-apiserver reports the object as missing.
+            return Err(match self.kind.custom() {
+                Some(_) => Status::not_found(self.kind.resource(), self.name()),
+                None => Status::unknown_resource(),
+            });
         };
         if !subresource.verbs.contains(&info.verb().as_str()) || self.head.method == Method::HEAD {
             return Err(Status::method_not_allowed());

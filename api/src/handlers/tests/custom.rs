@@ -143,6 +143,15 @@ async fn whole_floats_in_unknown_fields_are_stored_as_integers() {
 }
 
 #[tokio::test]
+async fn a_subresource_that_the_definition_lacks_is_reported_as_a_missing_object() {
+    let server = Server::with_hats().await;
+    server.redefine("/spec/versions/0/subresources", json!({})).await.expect(200);
+    let created = server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let rejected = server.put(&format!("{HAT}/status"), &created).await.expect(404);
+    assert_eq!(rejected["message"], r#"hats.example.com "a" not found"#);
+}
+
+#[tokio::test]
 async fn a_status_update_checks_only_the_status() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({"open": {"m": -1}}))).await.expect(201);
