@@ -72,7 +72,7 @@ impl Registry {
                 if kind.custom().is_some() && scale["spec"]["replicas"] == UNSET_REPLICAS {
                     return Err(replicas_required(kind));
                 }
-                check_scale(&scale)?;
+                check_scale(kind, &scale)?;
                 let mut new = object.clone();
                 let [wanted, _] = replicas_paths(kind);
                 value::set(&mut new, &wanted, value::i64_at(&scale, &["spec", "replicas"]).unwrap_or(0));
@@ -198,7 +198,7 @@ fn set_scheduled(pod: &mut Value, cx: &Cx<'_>) {
 /// # Errors
 /// 500 with kube-apiserver's message for wrong types, 422 for a negative number of replicas.
 pub(super) fn scale_config(kind: &Kind, scale: &Value) -> Result<Value, Status> {
-    check_scale(scale)?;
+    check_scale(kind, scale)?;
     let mut config = json!({"apiVersion": kind.api_version, "kind": kind.info.kind, "metadata": {}});
     for field in ["name", "uid", "resourceVersion"] {
         if let Some(text) = value::get(scale, &["metadata", field]) {
@@ -230,11 +230,12 @@ pub(super) fn with_applied_scale(kind: &Kind, live: &Value, applied: &Value) -> 
     object
 }
 
-fn check_scale(scale: &Value) -> Result<(), Status> {
+/// Rejects negative replicas of a built-in kind. Those of a custom kind are rejected by the validation of the object.
+fn check_scale(kind: &Kind, scale: &Value) -> Result<(), Status> {
     let mut errors = ErrorList::new();
     let path = Path::of(&["spec", "replicas"]);
     let replicas = value::i64_at(scale, &["spec", "replicas"]).unwrap_or(0);
-    if replicas < 0 {
+    if replicas < 0 && kind.custom().is_none() {
         errors.push(Error::invalid(&path, replicas, "must be greater than or equal to 0"));
     }
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(SCALE, meta::name(scale), &errors)) }

@@ -152,6 +152,16 @@ async fn a_subresource_that_the_definition_lacks_is_reported_as_a_missing_object
 }
 
 #[tokio::test]
+async fn a_negative_scale_is_reported_as_an_error_of_the_custom_object() {
+    let (server, path) = (Server::with_hats().await, format!("{HAT}/scale"));
+    server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
+    let scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "spec": {"replicas": -1}});
+    let message = r#"Hat.example.com "a" is invalid: .spec.size: Invalid value: -1: should be a non-negative integer"#;
+    assert_eq!(server.patch(&path, "merge-patch", &scale).await.expect(422)["message"], message);
+    assert_eq!(server.apply(&path, "fieldManager=one&force=true", &scale).await.expect(422)["message"], message);
+}
+
+#[tokio::test]
 async fn a_status_update_checks_only_the_status() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({"open": {"m": -1}}))).await.expect(201);
