@@ -228,7 +228,7 @@ impl Call<'_> {
         if !self.kind.info.stored && !on_collection && computed.is_none() && !self.kind.info.is_metrics() {
             return Err(Status::unknown_resource());
         }
-        if !verbs.contains(&verb.as_str()) || misplaced || self.head.method == Method::HEAD {
+        if !verbs.contains(&verb.as_str()) || misplaced || self.is_unsupported_head() {
             return Err(Status::method_not_allowed());
         }
         negotiate::admit_object(&self.head.headers, on_collection && verb.is_read())?;
@@ -267,7 +267,7 @@ impl Call<'_> {
                 None => Status::unknown_resource(),
             });
         };
-        if !subresource.verbs.contains(&info.verb().as_str()) || self.head.method == Method::HEAD {
+        if !subresource.verbs.contains(&info.verb().as_str()) || self.is_unsupported_head() {
             return Err(Status::method_not_allowed());
         }
         if subresource.name != "log" {
@@ -286,6 +286,11 @@ impl Call<'_> {
             (_, Verb::Patch) => self.patch(body).await,
             _ => Err(Status::method_not_allowed()),
         }
+    }
+
+    /// True for HEAD on a built-in kind. For custom kinds, kube-apiserver treats it as GET.
+    fn is_unsupported_head(&self) -> bool {
+        self.head.method == Method::HEAD && self.kind.custom().is_none()
     }
 
     /// Returns a 406 before the request is carried out if the client accepts no media type of the response.

@@ -9,6 +9,7 @@ use super::{Reply, Server};
 use crate::custom::controller;
 use crate::discovery::Discovery;
 use ::http::{HeaderMap, HeaderValue, Method};
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -149,6 +150,17 @@ async fn a_subresource_that_the_definition_lacks_is_reported_as_a_missing_object
     let created = server.post(HATS, &hat("a", json!({}))).await.expect(201);
     let rejected = server.put(&format!("{HAT}/status"), &created).await.expect(404);
     assert_eq!(rejected["message"], r#"hats.example.com "a" not found"#);
+}
+
+#[tokio::test]
+async fn head_is_allowed_for_custom_objects_except_in_a_watch() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"size": 1}))).await.expect(201);
+    for (rest, code) in [("", 200), ("/a", 200), ("/a/status", 200), ("/a/scale", 200), ("/b", 404), ("?watch=1", 405)]
+    {
+        let (response, _) = server.open(Method::HEAD, &format!("{HATS}{rest}"), &[], Bytes::new()).await;
+        assert_eq!(response.status().as_u16(), code, "{rest}");
+    }
 }
 
 #[tokio::test]
