@@ -40,6 +40,8 @@ impl Call<'_> {
             "scale" => {
                 check_applied_scale(&config)?;
                 set_scope(kind, self.namespace(), &mut config)?;
+                // The configuration may omit the name, but validation requires it.
+                meta::set_name(&mut config, name);
                 registry.apply_scale(kind, &cx, name, &config, force).await?
             }
             _ => {

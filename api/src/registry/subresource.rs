@@ -196,7 +196,7 @@ fn set_scheduled(pod: &mut Value, cx: &Cx<'_>) {
 /// The part of an object that a Scale configures, for server-side apply.
 ///
 /// # Errors
-/// 500 with kube-apiserver's message for wrong types, 422 for a negative number of replicas.
+/// 422 if the Scale of a built-in kind is invalid.
 pub(super) fn scale_config(kind: &Kind, scale: &Value) -> Result<Value, Status> {
     check_scale(kind, scale)?;
     let mut config = json!({"apiVersion": kind.api_version, "kind": kind.info.kind, "metadata": {}});
@@ -230,13 +230,13 @@ pub(super) fn with_applied_scale(kind: &Kind, live: &Value, applied: &Value) -> 
     object
 }
 
-/// Rejects negative replicas of a built-in kind. Those of a custom kind are rejected by the validation of the object.
+/// Validates the Scale of a built-in kind. For a custom kind, kube-apiserver validates only the changed object.
 fn check_scale(kind: &Kind, scale: &Value) -> Result<(), Status> {
-    let mut errors = ErrorList::new();
-    let path = Path::of(&["spec", "replicas"]);
-    let replicas = value::i64_at(scale, &["spec", "replicas"]).unwrap_or(0);
-    if replicas < 0 && kind.custom().is_none() {
-        errors.push(Error::invalid(&path, replicas, "must be greater than or equal to 0"));
+    if kind.custom().is_some() {
+        return Ok(());
     }
+    let mut errors = meta::validate(scale, kind.info.namespaced, kind.name_check(), &Path::root("metadata"));
+    let replicas = value::i64_at(scale, &["spec", "replicas"]).unwrap_or(0);
+    errors.append(meta::validate_nonnegative(replicas, &Path::of(&["spec", "replicas"])));
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(SCALE, meta::name(scale), &errors)) }
 }

@@ -50,6 +50,23 @@ async fn scale_reads_and_changes_the_replicas() {
 }
 
 #[tokio::test]
+async fn the_metadata_of_a_scale_is_validated() {
+    let (server, path) = (Server::start().await, format!("{DEPLOYMENTS}/d/scale"));
+    server.post(DEPLOYMENTS, &deployment("d")).await.expect(201);
+    let mut scale = json!({"kind": "Scale", "apiVersion": "autoscaling/v1",
+        "metadata": {"name": "d", "labels": {"a b": "c"}}, "spec": {"replicas": 5}});
+    let put = server.put(&path, &scale).await;
+    scale["metadata"] = json!({"labels": {"a b": "c"}});
+    let patched = server.patch(&path, "merge-patch", &scale).await;
+    let applied = server.apply(&path, "fieldManager=one&force=true", &scale).await;
+    for reply in [put, patched, applied] {
+        let status = reply.expect(422);
+        let message = status["message"].as_str().unwrap();
+        assert!(message.starts_with(r#"Scale.autoscaling "d" is invalid: metadata.labels: "#), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn a_body_of_another_namespace_gets_400_before_other_errors() {
     let (server, path) = (Server::start().await, format!("{DEPLOYMENTS}/d"));
     let mut moved = deployment("d");
