@@ -374,7 +374,7 @@ impl Store for LocalStore {
     }
 
     fn has_lost_leader(&self) -> bool {
-        self.replica.leadership().is_leader_lost()
+        self.replica.leadership().has_lost_leader()
     }
 
     async fn status(&self, _request: pb::StatusRequest) -> Result<pb::StatusResponse> {

@@ -136,8 +136,8 @@ impl Leadership {
     }
 
     /// True from the time at which [`Self::leader_lost`] returns until there is a leader again.
-    pub(crate) fn is_leader_lost(&self) -> bool {
-        // The flag is reset up to one election timeout later.
+    pub(crate) fn has_lost_leader(&self) -> bool {
+        // `watch_loss` resets the flag up to one election timeout after there is a leader again.
         let is_lost = *self.lost.borrow();
         is_lost && self.leader_id().is_none()
     }
@@ -182,10 +182,10 @@ impl Leadership {
         self.state.applied().is_some_and(|applied| has_newest_state(&self.metrics.borrow_watched(), applied))
     }
 
-    /// Waits for a change of leader or of the suspension. A leader also wakes when an entry is applied, until a call has returned
-    /// with its term established.
+    /// Waits until the leader, the suspension or [`Self::ready_term`] changes. Can also return without a change.
     pub(crate) async fn changed(&mut self) {
-        // The current `established_term` cannot decide this: another thread may have applied the entry since the caller read it.
+        // A new leader waits for the first entry of its term. This uses `reported_term`, not the current state: another thread may
+        // have applied that entry just after the caller read `ready_term`.
         let waits_for_apply = self.is_leader() && self.reported_term != Some(self.term());
         tokio::select! {
             biased;

@@ -1,4 +1,4 @@
-//! Decides if this member may campaign.
+//! Decides if this member may campaign, and runs the periodic work of a suspended member.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use super::Replica;
 
 /// Election timeouts in which a healthy voter may try to be elected before a suspended member campaigns.
-const TIMEOUTS_WITHOUT_LEADER_MAX: u32 = 5;
+const TIMEOUTS_BEFORE_CAMPAIGN: u32 = 5;
 
 impl Replica {
     /// False while this member is paused or suspended: a leader must write its log, and its state determines what clients get.
@@ -53,15 +53,15 @@ impl Replica {
 
     /// Transfers the leadership of this suspended member, and campaigns if the healthy voters fail to elect a leader.
     ///
-    /// Only this member may have the newest entries, and it must then reject all other candidates. Its log is intact, so it leads
-    /// until a quorum has these entries.
+    /// If the healthy voters lack the newest entries, Raft requires this member to reject them as candidates. Its log is intact, so
+    /// it becomes the leader, replicates these entries, and then transfers the leadership.
     async fn help_healthy_voter_to_lead(&self, timeouts_without_leader: &mut u32) {
         if self.leadership.established_term().is_some() {
             self.transfer_leadership().await;
         }
         let is_blocked = self.leadership.leader_id().is_none() && self.has_healthy_voter().await;
         *timeouts_without_leader = if is_blocked { timeouts_without_leader.saturating_add(1) } else { 0 };
-        if *timeouts_without_leader > TIMEOUTS_WITHOUT_LEADER_MAX && self.bootstrap.is_done() && !self.is_paused() {
+        if *timeouts_without_leader > TIMEOUTS_BEFORE_CAMPAIGN && self.bootstrap.is_done() && !self.is_paused() {
             // An error means that consensus has ended, and its own task reports why.
             let _ = self.raft.trigger().elect(true).await;
         }

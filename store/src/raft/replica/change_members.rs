@@ -148,7 +148,8 @@ impl Replica {
         }
     }
 
-    /// True if this member leads and is not suspended. After a start, the membership can come from the database.
+    /// True if this member leads and is not suspended. The membership of a suspended member may have been read from its damaged
+    /// database.
     fn may_change_members(&self) -> bool {
         self.leadership.is_leader() && !self.state.is_suspended()
     }

@@ -28,7 +28,8 @@ enum Question {
     Hash { from: (i64, i64), to: (i64, i64), compacted: i64 },
     /// Reports to the member that its database is damaged.
     Suspend,
-    /// The response is [`Finding::Damaged`] if the member is suspended. Older releases reject this question.
+    /// The response is [`Finding::Damaged`] if the member is suspended, otherwise [`Finding::Unknown`]. Older releases reject this
+    /// question.
     IsSuspended,
 }
 
