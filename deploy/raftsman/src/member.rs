@@ -258,7 +258,7 @@ impl Reply {
     }
 }
 
-/// Advice if other machines cannot use a join URL. That is no error, because `member replace` has already removed a server.
+/// Advice if other machines cannot use a join URL. The command still succeeds: `member replace` has removed the old server by now.
 fn advice_for(url: &str) -> Option<&'static str> {
     if url.contains("//127.") || url.contains("//[::1]") {
         Some("start this server with --bind-address")

@@ -21,7 +21,8 @@ use tokio_util::sync::CancellationToken;
 /// Time between the starts of two watches if the first one ended early. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(800);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// A watch that ends without an error after this time has not ended early. A server without a quorum ends each after 5 to 10 s.
+/// A watch that lasts this long and ends without an error is resumed at once. Must be below the 5 s after which a server without a
+/// leader ends new watches (`api/src/handlers/watch_leader.rs`).
 const REGULAR_MIN: Duration = Duration::from_secs(4);
 /// Longest time without an event. The server ends a watch earlier (kube: 290 s), so the connection must be dead.
 const IDLE_MAX: Duration = Duration::from_secs(295);

@@ -34,8 +34,9 @@ impl Settings {
 
     /// A warning for each named path that this machine lacks.
     ///
-    /// The settings keep the path. A relative name in the copy, such as `ca.crt` in a webhook's kubeconfig, would select a file of the
-    /// cluster in `pki`. The restore does not write to the path either, because a crafted backup could name any.
+    /// The operator must put the file there. The setting is not changed to the copy in `pki`: a relative path in that copy, such as
+    /// `ca.crt` in a webhook's kubeconfig, would then name a file of the cluster. The restore does not write to the original path
+    /// either, because a crafted backup could then create any file.
     pub(super) fn missing_paths(&self, data_dir: &Path, files: &[AttachedFile]) -> Vec<String> {
         let warning = |named: Named| {
             let remedy = match named.has_copy(files) {
