@@ -15,6 +15,7 @@ pub mod sources;
 pub mod storage;
 pub mod usage;
 
+use crate::api_request::API_MAX;
 use crate::csi::Csi;
 use crate::files::{self, tree};
 use crate::hardware::Hardware;
@@ -39,13 +40,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::error::Elapsed;
 
-/// Longest wait of a pod's worker for the API server. Without this limit, containers would not be restarted while the API
-/// server does not respond, for example because the store has no quorum.
-pub const API_MAX: Duration = Duration::from_secs(10);
 /// Default of `terminationMessagePath`.
 const TERMINATION_PATH: &str = "/dev/termination-log";
 /// Longest termination message; the beginning of a longer one is dropped (kubelet:

@@ -18,7 +18,6 @@ mod set_up;
 mod tests;
 mod volume;
 
-use crate::container_setup::API_MAX;
 use crate::locks::Locks;
 use crate::tasks::blocking;
 use driver::{Ability, Driver};
@@ -114,16 +113,6 @@ impl Csi {
 
     fn lock(&self, record: &Record) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
         self.locks.lock(record.unique_name())
-    }
-}
-
-/// Makes a request to the API server with a time limit.
-pub(crate) async fn request<T>(what: &str, request: impl Future<Output = kube::Result<T>>) -> Result<T, String> {
-    match tokio::time::timeout(API_MAX, request).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(kube::Error::Api(status))) => Err(format!("failed to {what}: {}", status.message)),
-        Ok(Err(error)) => Err(format!("failed to {what}: {error}")),
-        Err(_) => Err(format!("failed to {what}: the API server does not respond")),
     }
 }
 

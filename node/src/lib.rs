@@ -5,6 +5,7 @@
 //! its plan.
 
 pub mod agent;
+mod api_request;
 mod cgroups;
 pub mod container_setup;
 mod credential_providers;

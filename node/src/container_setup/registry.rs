@@ -1,7 +1,7 @@
 //! Selects the credentials for an image from the pod's `imagePullSecrets`.
 
 use super::ContainerSetup;
-use crate::csi::request;
+use crate::api_request::request;
 use api_client::key::escape;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};

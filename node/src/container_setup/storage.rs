@@ -7,7 +7,8 @@ mod nested;
 mod remote;
 mod removal;
 
-use super::{API_MAX, ContainerSetup, fields};
+use super::{ContainerSetup, fields};
+use crate::api_request::API_MAX;
 use crate::csi;
 use crate::memory::huge_pages;
 use crate::pods::ephemeral;

@@ -1,7 +1,7 @@
 //! Provides the token and annotations of a pod's service account for a plugin with `tokenAttributes`.
 
 use super::config::{CacheType, TokenAttributes};
-use crate::container_setup::API_MAX;
+use crate::api_request::API_MAX;
 use crate::pods::observed::uid;
 use crate::volumes::tokens;
 use api_client::key::escape;

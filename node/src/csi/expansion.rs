@@ -2,7 +2,8 @@
 
 use super::driver::{Ability, Driver};
 use super::messages::{CapacityRange, Expand, Publish};
-use super::{Csi, Volume, request};
+use super::{Csi, Volume};
+use crate::api_request::request;
 use crate::pods::resources::{List, read};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};

@@ -1,9 +1,10 @@
 //! Registers the CSI drivers that create a socket in `plugins_registry`, and lists them in the CSINode and the Node.
 //! Plugins of other types are passed to [`Hardware`].
 
+use super::Csi;
 use super::driver::Driver;
 use super::messages::{Map, PluginInfo, RegistrationStatus};
-use super::{Csi, request};
+use crate::api_request::request;
 use crate::hardware::{Hardware, Registration};
 use crate::rpc::call;
 use crate::volumes::{PLUGIN_FOLDERS, on_node};

@@ -11,7 +11,7 @@ use super::device_choice::Choice;
 use super::device_server::Connection;
 use super::records;
 use super::topology::{Mask, mask_of};
-use crate::csi::request;
+use crate::api_request::request;
 use crate::files::by_descriptor;
 use crate::node::state::{DeviceCount, State};
 use crate::rpc;

@@ -12,7 +12,7 @@ use super::dra_api::PreparedDevice;
 use super::dra_claims::{self, Claim, Claims};
 use super::dra_drivers::Drivers;
 use super::records::Records;
-use crate::csi::request;
+use crate::api_request::request;
 use crate::locks::Locks;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;

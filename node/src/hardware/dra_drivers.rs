@@ -5,7 +5,7 @@
 
 use super::dra_api::{ClaimId, ClaimsRequest, PrepareResponse, PreparedDevice, UnprepareResponse};
 use super::records;
-use crate::csi::request;
+use crate::api_request::request;
 use crate::rpc;
 use api_machinery::names::is_dns1123_subdomain;
 use k8s_openapi::api::resource::v1::ResourceSlice;

@@ -1,7 +1,7 @@
 //! Keeps one mirror pod in the API server for each static pod.
 
 use super::key;
-use crate::container_setup::API_MAX;
+use crate::api_request::API_MAX;
 use crate::pods::observed::uid;
 use api_client::volumes::annotation;
 use k8s_openapi::api::core::v1::Pod;

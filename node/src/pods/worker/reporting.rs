@@ -1,7 +1,7 @@
 //! Writes the status of a pod to the API server.
 
 use super::{Failure, Worker};
-use crate::container_setup::API_MAX;
+use crate::api_request::API_MAX;
 use crate::pods::observed::{Observed, has_host_network, uid};
 use crate::pods::plan::{self, Plan};
 use crate::pods::status;

@@ -1,7 +1,8 @@
 //! Creates the sandbox of a pod.
 
 use super::{Failure, Worker};
-use crate::container_setup::{API_MAX, network};
+use crate::api_request::API_MAX;
+use crate::container_setup::network;
 use crate::pods::config;
 use crate::pods::observed::Observed;
 use crate::pods::resources::Size;
