@@ -4,6 +4,8 @@
 mod attempt;
 mod gang;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use crate::algorithm::Algorithm;
 use crate::bind;

@@ -6,8 +6,6 @@
 
 mod condition;
 mod members;
-#[cfg(test)]
-mod tests;
 
 use super::attempt::{Attempt, Work};
 use super::state::is_finished;
