@@ -159,8 +159,8 @@ impl Pods {
     }
 }
 
-/// Queues an owner for the time when its next ready pod becomes available, which no watch reports. This does not depend on the
-/// result of the reconciliation: the retry after an error, such as an exceeded quota, can be many minutes later.
+/// Queues an owner for the time when its next ready pod becomes available, which no watch reports. Call it before the steps
+/// that can fail: the retry after an error, such as an exceeded quota, can be many minutes later.
 pub(crate) fn queue_when_available(
     queue: &Queue<Key>,
     key: &Key,

@@ -45,8 +45,8 @@ pub async fn bind(poster: &Poster, pod: &PodInfo, node: &str) -> Result<(), kube
     }
 }
 
-/// Repeats a request until the store can report its outcome. If a write had taken effect and counted as failed, the next pod would
-/// get the same resources before the watch shows that they are taken.
+/// Repeats a request while the store elects a leader, up to [`ELECTION_RETRIES_MAX`] times. A write can take effect despite such an
+/// error. If it counted as failed, the next pod could get the same resources before the watch shows that they are taken.
 pub(crate) async fn retry_during_election<T, F: Future<Output = Result<T, kube::Error>>>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, kube::Error> {

@@ -49,8 +49,9 @@ struct Tally<'a> {
 /// The CSI volumes of the pods in a trial.
 #[derive(Debug, Default)]
 struct Volumes<'a> {
-    /// Number of the node's pods and of the changes in `uses`.
+    /// Number of entries that `uses` includes, out of the node's pods followed by [`Trial::changes`].
     counted: usize,
+    /// Number of uses of each volume, never 0.
     uses: BTreeMap<CsiVolume, i64>,
     /// By uid. A pod must remove the volumes that it added, even if its claims have changed since.
     of_pods: HashMap<&'a str, Vec<CsiVolume>>,

@@ -46,7 +46,7 @@ impl Resources {
                 "memory" => resources.memory_bytes = value,
                 "ephemeral-storage" => resources.ephemeral_storage_bytes = value,
                 "pods" => {}
-                // A pod can list thousands of them, and each would be looked up for each node.
+                // A pod can list thousands of requests of zero, and each would be looked up for each node.
                 _ if value == 0 => {}
                 _ => drop(resources.extended.insert(name.clone(), value)),
             }

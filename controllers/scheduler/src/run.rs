@@ -179,7 +179,7 @@ impl Scheduler {
             self.extenders.iter().map(AsRef::as_ref).filter(|one| one.is_interested(pod)).collect();
         let whole = match extenders.is_empty() {
             true => Arc::clone(&pod.pod),
-            false => Arc::new(bind::pods(&self.client, pod).get(pod.name()).await.map_err(Failure::of_pod_request)?),
+            false => Arc::new(bind::pods(&self.client, pod).get(pod.name()).await.map_err(Failure::of_request)?),
         };
         decide(algorithm, cycle, &extenders, &whole).await.map_err(Failure::new)
     }

@@ -17,8 +17,8 @@ const DELETION_MAX: SignedDuration = SignedDuration::from_secs(120);
 /// Time after which a pod that is not deleted loses its condition `DisruptionTarget` (kube-controller-manager:
 /// `stalePodDisruptionTimeout`).
 const DISRUPTION_MAX: SignedDuration = SignedDuration::from_secs(120);
-/// Time between two checks of a budget that lacks healthy pods. If the missing pods of a workload were rejected, it can be scaled
-/// down without a change of any pod.
+/// Time between two checks of a budget that lacks healthy pods. Workloads are not watched, and one whose pods could not be
+/// created can be scaled down without a change of any pod.
 const REPLICAS_PERIOD: Duration = Duration::from_secs(5 * 60);
 
 const ALLOWED: &str = "DisruptionAllowed";

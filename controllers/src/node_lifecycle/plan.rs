@@ -102,12 +102,12 @@ pub fn taints(node: &Node, now: Timestamp, evicts: impl FnOnce(bool) -> bool) ->
     let old = node.spec.as_ref().and_then(|spec| spec.taints.clone()).unwrap_or_default();
     let is_ours = |taint: &Taint| {
         let key = taint.key.as_str();
-        let is_about_ready = [NOT_READY, UNREACHABLE].contains(&key);
+        let is_node_failure = [NOT_READY, UNREACHABLE].contains(&key);
         match taint.effect.as_str() {
             "NoSchedule" => {
-                is_about_ready || key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
+                is_node_failure || key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, pressure)| *pressure == key)
             }
-            "NoExecute" => is_about_ready,
+            "NoExecute" => is_node_failure,
             _ => false,
         }
     };
@@ -168,12 +168,12 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
     soonest.map_or(Eviction::Never, Eviction::In)
 }
 
-/// The result of the earlier checks of a pod that will be evicted later.
+/// A planned eviction, which is kept between the checks of its pod.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Planned {
     /// Time of the first check.
     pub seen: Timestamp,
-    /// Time of the eviction, in seconds since the epoch.
+    /// Time of the eviction, in seconds since the epoch. `i64::MAX` during the first check.
     pub due_seconds: i64,
 }
 
@@ -181,10 +181,10 @@ impl Planned {
     /// As [`eviction`], but the eviction is not postponed while the node is not ready. Otherwise a node that alternates between
     /// the taints [`NOT_READY`] and [`UNREACHABLE`] would keep its pods for ever, because each new taint has a new time.
     pub(super) fn eviction(self, pod: &Pod, taints: &[Taint], now: Timestamp) -> Eviction {
-        let is_about_ready =
+        let is_node_failure =
             |taint: &Taint| taint.effect == "NoExecute" && (taint.key == NOT_READY || taint.key == UNREACHABLE);
         match eviction(pod, taints, self.seen, now) {
-            Eviction::In(seconds) if taints.iter().any(is_about_ready) => {
+            Eviction::In(seconds) if taints.iter().any(is_node_failure) => {
                 Eviction::In(seconds.min(self.due_seconds.saturating_sub(now.as_second()).max(0)))
             }
             other => other,

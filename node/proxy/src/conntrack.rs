@@ -35,7 +35,7 @@ const FAMILY_BYTES: usize = 4;
 /// The kernel sends a dump in parts of at most this size.
 const PART_BYTES_MAX: usize = 32 * 1024;
 const RESPONSE_MAX: Duration = Duration::from_secs(10);
-/// A larger [`Backlog`] is dropped before further changes are added. It grows while updates or deletions keep failing.
+/// Limit of a [`Backlog`], which grows while updates or deletions keep failing. A larger one is cleared, and its stale flows stay.
 const BACKLOG_FRONTENDS_MAX: usize = 100_000;
 
 /// The valid backends of frontends.
@@ -56,8 +56,8 @@ impl Backlog {
         }
     }
 
-    /// Must be called after the rules of the family were changed, so that the next packet finds the new ones. After an error the
-    /// frontends stay for the next call.
+    /// Deletes the stale flows of a family. Must be called after its rules were changed, so that the next packet finds the new ones.
+    /// After an error the frontends stay for the next call.
     pub(crate) async fn clean(&mut self, family: Family) -> io::Result<()> {
         let mut valid = self.0.clone();
         valid.retain(|address, _| Family::of(address.ip()) == family);

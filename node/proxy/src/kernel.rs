@@ -65,7 +65,7 @@ impl Kernel {
             return Ok(());
         }
         let mut changes = without_sockets(changes);
-        // Also before a replacement of all rules, because the table no longer has the removed frontends.
+        // Needed even if all rules are replaced below: `table.all()` lacks the removed frontends.
         self.flows.add(&changes);
         let replaces_all = self.rules.is_none();
         if replaces_all {
@@ -143,7 +143,7 @@ impl Kernel {
     }
 }
 
-/// The changes of the routes that the kernel serves.
+/// Keeps the changes of the routes that the kernel serves, and drops those of routes that need a socket.
 fn without_sockets(changes: Vec<RouteChange>) -> Vec<RouteChange> {
     changes.into_iter().filter_map(|change| change.only(|route| !route.needs_socket(change.frontend))).collect()
 }

@@ -150,6 +150,7 @@ impl Proxy {
         }
     }
 
+    /// Prepares the repair of missing routes to Services, and removes the routes of deleted ServiceCIDRs.
     async fn check_routes(&mut self) {
         let routed = host::routed_networks().await.ok();
         if routed.as_ref().is_none_or(|routed| !routed.is_superset(&self.networks)) {

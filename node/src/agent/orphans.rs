@@ -1,4 +1,4 @@
-//! Removes the sandboxes and folders of pods that were deleted while the agent was not running, or whose worker has left some.
+//! Removes the sandboxes and folders of pods that were deleted while the agent was not running, or that a worker failed to remove.
 //!
 //! Search and removal run in the background, since the runtime may hang. Between the two steps the agent takes everything
 //! out of the search result that belongs to a pod it knows. A pod is known before its worker creates anything, and a pod that

@@ -200,7 +200,7 @@ impl Sources {
     /// Returns the data of an object; `None` if the object is missing and `optional`.
     ///
     /// # Errors
-    /// A required object is missing. The message is the kubelet's. Or the request for the object has failed.
+    /// The request for the object failed, or a required object is missing. The latter has the kubelet's message.
     pub fn data(&self, kind: Kind, name: &str, optional: bool) -> Result<Option<&BTreeMap<String, Vec<u8>>>, String> {
         let key = (kind, name.to_owned());
         if let Some(error) = self.failed.get(&key) {

@@ -313,7 +313,7 @@ impl Worker {
     }
 
     /// Releases the volumes and resources of a stopped pod that has a final phase or is evicted. Returns true if the folder of its
-    /// volumes could not be removed, which does not delay the next eviction.
+    /// volumes is left and needs a retry. The pod counts as ended anyway, so that the next eviction does not wait for it.
     async fn free_if_ended(&mut self, pod: &Pod, observed: &Observed) -> Result<bool, Failure> {
         let has_ended = (plan::is_terminal(pod) || self.health.termination.is_some()) && observed.is_stopped();
         if has_ended {

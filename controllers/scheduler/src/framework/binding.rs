@@ -23,8 +23,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Converts the error of a request for the pod itself.
-    pub fn of_pod_request(error: kube::Error) -> Self {
+    pub fn of_request(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) => Self::new(status.message),
             error => Self::new(error.to_string()),

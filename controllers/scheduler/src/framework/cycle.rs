@@ -49,7 +49,8 @@ impl<'a> Cycle<'a> {
         run(node)
     }
 
-    /// True if the pod fits after a change of the pods on a node that passed [`Self::filter`]. Adds no nominated pods.
+    /// Repeats the filters that depend on pods, after pods were added to or removed from a node that passed [`Self::filter`].
+    /// Nominated pods count only if the caller has added them to the view.
     pub fn still_fits(&self, node: &NodeView) -> bool {
         let mut plugins = self.profile.plugins(ExtensionPoint::Filter).filter(|plugin| plugin.depends_on_pods());
         plugins.all(|plugin| plugin.filter(&self.state, self.pod, node).is_ok())
@@ -72,7 +73,7 @@ pub struct CycleState {
     pub host_ports: HostPorts,
     pub affinity: inter_pod_affinity::State,
     pub spread: pod_topology_spread::State,
-    /// ImageLocality: images of the pod that any node has, with the share of such nodes times the number of uses.
+    /// ImageLocality: for each image of the pod that some node has, the share of nodes that have it, times its uses in the pod.
     pub images: BTreeMap<String, f64>,
     pub claims: Option<volume_binding::PodClaims>,
     /// VolumeRestrictions: other users of the pod's claims with the mode `ReadWriteOncePod`.

@@ -16,6 +16,6 @@ impl Plugin for DefaultBinder {
     }
 
     fn bind<'a>(&'a self, pod: &'a PodInfo, node: &'a str) -> Option<Step<'a>> {
-        Some(Box::pin(async move { bind::bind(&self.poster, pod, node).await.map_err(Failure::of_pod_request) }))
+        Some(Box::pin(async move { bind::bind(&self.poster, pod, node).await.map_err(Failure::of_request) }))
     }
 }

@@ -85,7 +85,8 @@ impl DefaultPreemption {
                 break;
             }
         }
-        // A node reports only its first rejection. A filter that rejects it even without the victims must also retry the pod.
+        // `rejected` has only the first filter that rejected each node. Add those that reject it even without the victims, so that
+        // their hints also retry the pod.
         rejected.plugins.extend(failures.plugins.iter().copied().filter(|plugin| *plugin != NAME));
         if candidates.is_empty() { Err(failures.message()) } else { Ok(candidates) }
     }

@@ -25,7 +25,7 @@ impl Plugin for ImageLocality {
         for image in pod.images().chain(pod.volume_images()) {
             let image = if image.rfind(':') > image.rfind('/') { image.to_owned() } else { format!("{image}:latest") };
             let share = snapshot.nodes_with_image(&image) as f64 / snapshot.nodes().len() as f64;
-            // A name can have a megabyte, and would be hashed for each node.
+            // Skip images that no node has: their names can be a megabyte long, and `score` hashes them for each node.
             if share > 0.0 {
                 *state.images.entry(image).or_default() += share;
             }

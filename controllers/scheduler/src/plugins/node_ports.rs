@@ -23,7 +23,7 @@ impl Plugin for NodePorts {
     }
 
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        // A trial collects the ports of its node at their first use.
+        // The first check avoids `host_ports`, which in a trial reads all pods of the node.
         if !pod.host_ports.is_empty() && node.host_ports().conflict(&state.host_ports) {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }

@@ -24,7 +24,7 @@ impl Worker {
         tokio::time::timeout(LAST_WORK_MAX, work).await.map_err(|_| Failure::Interrupted)
     }
 
-    /// Creates or updates the pod's volumes. Returns false until they exist, and the pod waits with `ContainerCreating`. If a later
+    /// Creates or updates the pod's volumes. Returns false until they exist; the pod then waits with `ContainerCreating`. If a later
     /// update fails, the old files stay.
     pub(super) async fn ensure_volumes(
         &mut self,
