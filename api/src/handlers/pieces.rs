@@ -1,12 +1,14 @@
 //! A response body that is generated in pieces while it is sent.
 
 use crate::auth::UserInfo;
+use crate::http::body::Kept;
+use crate::http::usage::WorkingBytes;
 use crate::http::{Body, BoxError};
 use crate::registry::Registry;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio::task::JoinSet;
 
@@ -27,7 +29,10 @@ where
 {
     let pieces: AnyPieces = Box::new(pieces.map(|piece| piece.map_err(Into::<BoxError>::into)));
     let (registry, user) = (Arc::clone(registry), Arc::clone(user));
-    Body::boxed(InTurns { pieces: Some(pieces), running: JoinSet::new(), registry, user, bytes_min })
+    let finished = WorkingBytes::new(None, 0);
+    let kept: Weak<dyn Kept> = Arc::<WorkingBytes>::downgrade(&finished);
+    let body = InTurns { pieces: Some(pieces), running: JoinSet::new(), finished, registry, user, bytes_min };
+    Body::boxed(body).keeping(Some(kept))
 }
 
 struct Pieces<I> {
@@ -70,6 +75,9 @@ struct InTurns {
     pieces: Option<AnyPieces>,
     /// The task that generates the next piece. The body itself would keep its turn while its client does not read.
     running: JoinSet<(Option<Result<Bytes, BoxError>>, AnyPieces)>,
+    /// Length of the piece that the task has finished. It can wait for long: compression returns earlier output while the task runs,
+    /// and does not poll this body again until the client has read that.
+    finished: Arc<WorkingBytes>,
     registry: Arc<Registry>,
     user: Arc<UserInfo>,
     bytes_min: usize,
@@ -83,15 +91,20 @@ impl http_body::Body for InTurns {
         let this = self.get_mut();
         if let Some(mut pieces) = this.pieces.take() {
             let (registry, user) = (Arc::clone(&this.registry), Arc::clone(&this.user));
+            let finished = Arc::clone(&this.finished);
             this.running.spawn(async move {
                 registry.wait_for_turn(&user).await;
                 let piece = pieces.next();
+                if let Some(Ok(bytes)) = &piece {
+                    finished.set(bytes.len());
+                }
                 (piece, pieces)
             });
         }
         Poll::Ready(match ready!(this.running.poll_join_next(cx)) {
             Some(Ok((piece, pieces))) => {
                 (this.pieces, this.bytes_min) = (Some(pieces), 0);
+                this.finished.set(0);
                 piece.map(|piece| piece.map(Frame::data))
             }
             Some(Err(error)) => Some(Err(error.into())),

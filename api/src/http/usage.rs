@@ -355,7 +355,7 @@ pub(crate) async fn unless_closed<T>(connection: Option<&Usage>, work: impl Futu
     }
 }
 
-/// Memory that a request needs until its response is ready. It counts for the connection until this value is dropped.
+/// Memory that a request needs to generate its response. It counts for the connection until this value is dropped.
 pub(crate) struct WorkingBytes(AtomicUsize);
 
 impl WorkingBytes {

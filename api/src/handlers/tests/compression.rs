@@ -91,3 +91,21 @@ async fn the_segments_of_a_list_from_the_store_are_not_kept() {
     let path = format!("{MAPS}?resourceVersion={revision}&resourceVersionMatch=Exact");
     assert_eq!(check(&server, &cache, &path).await, 0);
 }
+
+#[tokio::test]
+async fn the_next_piece_of_an_unread_yaml_list_counts_as_memory() {
+    const OBJECT_BYTES: usize = 600_000;
+    let server = Server::start().await;
+    for name in ["a", "b"] {
+        create(&server, name, OBJECT_BYTES).await;
+    }
+    let response = server.open(Method::GET, MAPS, &[("accept", "application/yaml")], Bytes::new()).await.0;
+    let mut body = compress::apply(true, Verb::List, response, &Arc::default()).into_body();
+    let kept = body.kept().and_then(|kept| kept.upgrade()).unwrap();
+    // The first frame is the header of gzip. If the client's window is 0, hyper asks for no other one.
+    body.frame().await.unwrap().unwrap();
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert!(kept.kept_bytes() > OBJECT_BYTES, "{} bytes", kept.kept_bytes());
+}
