@@ -58,12 +58,9 @@ impl Scope {
         work: &mut (dyn FnMut(&Activation<'_>) + Send),
     ) -> Result<(), Status> {
         let attributes = if self.needs.request { view.attributes() } else { Value::Null };
-        let namespace = if self.needs.namespace { view.request.namespace().await? } else { None };
-        let (registry, user) = (view.request.registry, view.request.cx.user);
-        let namespace = match namespace {
-            Some(stored) => registry.decode_in_turn(user, &stored).await.map_err(Status::internal_error)?,
-            None => Value::Null,
-        };
+        let namespace = if self.needs.namespace { view.request.decode_namespace().await? } else { None };
+        let (namespace, _memory) = namespace.unzip();
+        let (namespace, registry) = (namespace.unwrap_or(Value::Null), view.request.registry);
         // Returns the first access without a decision, and true if the budget was too small.
         let mut attempt = |decided: &[(Access, Decision)], cost_max: u64| {
             let [object, old, request, namespace, params] =

@@ -4,6 +4,7 @@ use super::GROUP;
 use super::config::Config;
 use crate::admission::network_controller;
 use crate::http::RequestContext;
+use crate::registry::memory::Reserved;
 use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, Kind, Kinds, Part, Registry};
 use api_machinery::codec::memory_bytes;
@@ -88,6 +89,13 @@ impl<'a> Request<'a> {
             "" => Ok(None),
             name => crate::admission::cluster_object(self.registry, "namespaces", name).await.map(Some),
         }
+    }
+
+    /// The decoded [`Self::namespace`] and its memory, which stays reserved while an evaluation waits, for example for the slow lane.
+    pub(super) async fn decode_namespace(&self) -> Result<Option<(Value, Reserved)>, Status> {
+        let Some(stored) = self.namespace().await? else { return Ok(None) };
+        let kind = self.registry.kinds().stored("", "namespaces").ok_or_else(Status::unknown_resource)?;
+        self.registry.decode(self.cx, kind, &stored).await.map(Some)
     }
 
     /// The options of the operation. Those of a patch appear as the options of the update or create that it causes.

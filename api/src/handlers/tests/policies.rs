@@ -233,6 +233,22 @@ async fn large_parameters_count_as_memory_whatever_the_failure_policy() {
     }
 }
 
+#[tokio::test]
+async fn a_large_namespace_counts_as_memory_whatever_the_failure_policy() {
+    let server = Server::start().await;
+    let large = json!({"metadata": {"annotations": {"k": "x".repeat(200_000)}}});
+    server.patch("/api/v1/namespaces/default", "merge-patch", &large).await.expect(200);
+    // Waits for the cache.
+    server.get("/api/v1/namespaces").await.expect(200);
+    let spec = json!({"failurePolicy": "Ignore", "validations": [{"expression": "has(namespaceObject.metadata)"}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let memory = server.handlers.registry().memory();
+    let all = memory.reserve(server.user.owner(), 4 * codec::DECODED_BYTES_MAX).expect("no request is in flight");
+    assert_eq!(server.try_deployment().await.code, 429);
+    drop(all);
+    server.try_deployment().await.expect(201);
+}
+
 /// A server with small parameters, each of which makes a policy set 300 KB of arguments in a Deployment.
 async fn with_growing_policy(params: usize) -> Server {
     let server = Server::start().await;
