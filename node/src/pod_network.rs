@@ -60,6 +60,26 @@ struct Network {
     runtime: node_cri::Client,
 }
 
+/// Chooses between the agent's nftables rules and the CNI plugin. The plugin also masquerades connections to pods of other nodes,
+/// for the whole life of a pod.
+#[derive(Default)]
+struct Masquerading {
+    has_rules: bool,
+}
+
+impl Masquerading {
+    /// Records the result of `nft`. A failed update leaves the earlier rules in the kernel.
+    fn needs_plugin(&mut self, filtered: &io::Result<String>) -> bool {
+        match filtered {
+            Ok(_) => self.has_rules = true,
+            // The removal of the package may have flushed the rules.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.has_rules = false,
+            Err(_) => {}
+        }
+        !self.has_rules
+    }
+}
+
 /// Keeps the network until the supervisor stops. The runtime reports a ready network once the node has a range.
 pub(crate) fn start(
     peers: Peers,
@@ -120,10 +140,10 @@ pub async fn remove() {
 impl Network {
     async fn run(self: Arc<Self>) {
         let mut changes = self.nodes.clone();
-        let mut checked_ranges = Vec::new();
+        let (mut checked_ranges, mut masquerading) = (Vec::new(), Masquerading::default());
         loop {
             let nodes = changes.borrow_and_update().clone();
-            let pause = match self.sync(nodes, &mut checked_ranges).await {
+            let pause = match self.sync(nodes, &mut checked_ranges, &mut masquerading).await {
                 Ok(()) => REPAIR_INTERVAL,
                 Err(error) => {
                     tracing::warn!(%error, "failed to configure the network of pods; retrying");
@@ -136,15 +156,20 @@ impl Network {
     }
 
     /// `checked_ranges` are those that the addresses of running pods were last compared with.
-    async fn sync(&self, nodes: Nodes, checked_ranges: &mut Vec<IpNet>) -> io::Result<()> {
+    async fn sync(
+        &self,
+        nodes: Nodes,
+        checked_ranges: &mut Vec<IpNet>,
+        masquerading: &mut Masquerading,
+    ) -> io::Result<()> {
         let Some((_, own)) = nodes.get(&self.node).cloned() else { return Ok(()) };
         let mut oldest_first: Vec<_> = nodes.into_values().collect();
         oldest_first.sort_by_key(|(created, _)| created.clone());
         let peers: Vec<Peer> = oldest_first.into_iter().map(|(_, peer)| peer).collect();
         let plan = Plan::new(&own, &peers, &host::interfaces().await?, &host::routes().await?);
         let filtered = programs::run_with_input("nft", &["-f", "-"], &plan.rules).await;
-        // Without nftables the CNI plugin masquerades, also connections to pods of other nodes.
-        let bridge = Bridge { ranges: own.ranges.clone(), mtu: plan.mtu, masquerades: filtered.is_err() };
+        let bridge =
+            Bridge { ranges: own.ranges.clone(), mtu: plan.mtu, masquerades: masquerading.needs_plugin(&filtered) };
         let routed = async {
             host::batch("ip", &plan.ip_commands).await.and(host::batch("bridge", &plan.bridge_commands).await)
         };

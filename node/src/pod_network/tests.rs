@@ -1,5 +1,7 @@
+use super::Masquerading;
 use super::host::Interface;
 use super::plan::{Peer, Plan};
+use std::io;
 
 fn peer(address: &str, range: &str) -> Peer {
     Peer { address: address.parse().unwrap(), ranges: vec![range.parse().unwrap()], needs_vxlan: false }
@@ -53,4 +55,12 @@ fn pods_cannot_use_the_loopback_addresses_of_the_node() {
         let rule = format!("iifname \"raftsman0\" ip {field} 127.0.0.0/8 drop");
         assert!(plan.rules.contains(&rule), "{}", plan.rules);
     }
+}
+
+#[test]
+fn a_failed_update_of_the_rules_does_not_make_the_cni_plugin_masquerade() {
+    let failed = || Err(io::Error::other("nft failed: timed out"));
+    let results = [failed(), Ok(String::new()), failed(), Err(io::ErrorKind::NotFound.into())];
+    let mut masquerading = Masquerading::default();
+    assert_eq!(results.map(|result| masquerading.needs_plugin(&result)), [true, false, false, true]);
 }
