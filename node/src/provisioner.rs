@@ -10,9 +10,9 @@ use crate::container_setup::storage::make_folder;
 use crate::files::tree;
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::volumes::{FINALIZER, class_of_claim, node_of_volume};
+use api_client::volumes::{FINALIZER, claim_of, class_of_claim, node_of_volume};
 use api_client::worker::{self, Next};
-use api_client::{Informer, Key, Queue, Recorder};
+use api_client::{Delta, Informer, Key, Queue, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -55,6 +55,16 @@ pub fn start(client: Client, nodes: Nodes, supervisor: &Supervisor) {
     provisioner.claims.on_change(move |delta| {
         if node_of_claim(delta.object()).is_some() {
             keys.add(Key::of(delta.object().as_ref()));
+        }
+    });
+    let keys = claims.clone();
+    provisioner.volumes.on_change(move |delta| {
+        // A claim that was not bound yet needs a new volume.
+        if let Delta::Deleted(volume) = delta
+            && let Some(claim) = claim_of(volume)
+            && let (Some(namespace), Some(name)) = (&claim.namespace, &claim.name)
+        {
+            keys.add(Key::new(namespace.as_str(), name.as_str()));
         }
     });
     let keys = removals.clone();
@@ -320,6 +330,47 @@ mod tests {
         let supervisor = Supervisor::new();
         start(Client::new(service, "default"), Nodes::from([("n1".to_owned(), None)]), &supervisor);
         tokio::time::timeout(Duration::from_secs(60), created.cancelled()).await.unwrap();
+        supervisor.shut_down();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_volume_that_is_deleted_before_its_binding_is_created_again() {
+        let annotations = json!({PROVISIONER[0]: NAME, SELECTED_NODE: "n1"});
+        // With a version, the claim counts as unchanged when the watch starts again.
+        let claim = json!({
+            "metadata": {"name": "data", "namespace": "a", "uid": "u1", "resourceVersion": "1", "annotations": annotations},
+            "spec": {"storageClassName": "c", "resources": {"requests": {"storage": "1Gi"}}}});
+        let typed = serde_json::from_value(claim.clone()).unwrap();
+        let volume = plan::volume(&typed, "Delete", "n1", Path::new(SIMULATED)).unwrap();
+        let recreated = CancellationToken::new();
+        let state = (claim, volume, CancellationToken::new(), recreated.clone());
+        let service = service_fn(move |request: Request<Body>| {
+            let (claim, volume, created, recreated) = state.clone();
+            let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+            let event = |kind: &str, object: &Value| json!({"type": kind, "object": object}).to_string() + "\n";
+            async move {
+                let body: String = match (method.as_str(), path.as_str()) {
+                    ("GET", CLASS) => json!({"provisioner": NAME}).to_string(),
+                    ("GET", "/api/v1/persistentvolumeclaims") => event("ADDED", &claim),
+                    ("GET", "/api/v1/persistentvolumes") => {
+                        created.cancelled().await;
+                        [event("ADDED", &volume), event("DELETED", &volume)].concat()
+                    }
+                    ("POST", "/api/v1/persistentvolumes") => {
+                        if created.is_cancelled() {
+                            recreated.cancel();
+                        }
+                        created.cancel();
+                        volume.to_string()
+                    }
+                    _ => std::future::pending().await,
+                };
+                Ok::<_, io::Error>(Response::new(Body::from(body.into_bytes())))
+            }
+        });
+        let supervisor = Supervisor::new();
+        start(Client::new(service, "default"), Nodes::from([("n1".to_owned(), None)]), &supervisor);
+        tokio::time::timeout(Duration::from_secs(60), recreated.cancelled()).await.unwrap();
         supervisor.shut_down();
     }
 

@@ -88,6 +88,8 @@ pub(super) fn removal(volume: &PersistentVolume) -> Removal {
     match (policy, phase) {
         (Some("Delete"), Some("Released" | "Failed")) if had_claim || is_deleted => Removal::Delete,
         (Some("Delete"), Some("Available")) if is_deleted => Removal::Delete,
+        // It can no longer be bound, and its claim needs the name for a new volume.
+        (Some("Delete"), Some("Pending")) if is_deleted && is_held => Removal::Release,
         (Some("Delete"), _) => Removal::Keep,
         _ if is_deleted && is_held => Removal::Release,
         _ => Removal::Keep,
@@ -157,6 +159,7 @@ mod tests {
         assert_eq!(decide("Delete", "Bound", false), Removal::Keep);
         assert_eq!(decide("Delete", "Bound", true), Removal::Keep);
         assert_eq!(decide("Delete", "Pending", false), Removal::Keep);
+        assert_eq!(decide("Delete", "Pending", true), Removal::Release);
         assert_eq!(decide("Delete", "Released", false), Removal::Delete);
         assert_eq!(decide("Retain", "Released", false), Removal::Keep);
         assert_eq!(decide("Retain", "Released", true), Removal::Release);
