@@ -15,7 +15,7 @@ use node_cri::SandboxStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
 const FIND: TaskKind = TaskKind { name: "search for orphans", on_error: OnError::Log };
 const REMOVE: TaskKind = TaskKind { name: "removal of orphans", on_error: OnError::Log };
@@ -58,7 +58,8 @@ impl Found {
 type ByPod = BTreeMap<String, Found>;
 
 pub(super) struct Orphans {
-    wanted: Arc<Notify>,
+    /// True after the first request for a search, so that a task that has panicked continues.
+    wanted: watch::Sender<bool>,
     found: mpsc::Receiver<Found>,
     unwanted: watch::Sender<ByPod>,
     /// One lock per pod UID, held during an attempt to remove the pod.
@@ -69,8 +70,8 @@ impl Orphans {
     /// Starts the tasks for the search and for the removal, which wait for [`Self::find`] and [`Self::remove`].
     pub(super) fn new(shared: &Arc<Shared>, supervisor: &Supervisor) -> Self {
         let (sender, found) = mpsc::channel(1);
-        let wanted = Arc::new(Notify::new());
-        let for_search = (Arc::clone(shared), Arc::clone(&wanted), sender);
+        let wanted = watch::Sender::new(false);
+        let for_search = (Arc::clone(shared), wanted.subscribe(), sender);
         tasks::spawn(supervisor, FIND, move || {
             let (shared, wanted, sender) = for_search.clone();
             search(shared, wanted, sender)
@@ -88,7 +89,7 @@ impl Orphans {
     /// Starts a search; [`found`] returns its result. The first call also starts the periodic searches, so it must follow a complete
     /// list of pods.
     pub(super) fn find(&self) {
-        self.wanted.notify_one();
+        self.wanted.send_replace(true);
     }
 
     /// Removes the sandboxes and folders of all pods except those for which `is_known` returns true. This happens in the
@@ -126,8 +127,10 @@ pub(super) async fn found(orphans: &mut Option<Orphans>) -> (&mut Orphans, Found
     std::future::pending().await
 }
 
-async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<Found>) {
-    wanted.notified().await;
+async fn search(shared: Arc<Shared>, mut wanted: watch::Receiver<bool>, sender: mpsc::Sender<Found>) {
+    if wanted.wait_for(|is_wanted| *is_wanted).await.is_err() {
+        return;
+    }
     loop {
         let sandboxes = loop {
             match shared.runtime.list_pod_sandboxes(None).await {
@@ -143,7 +146,7 @@ async fn search(shared: Arc<Shared>, wanted: Arc<Notify>, sender: mpsc::Sender<F
         if sender.send(Found { sandboxes, folders }).await.is_err() {
             return;
         }
-        let _ = tokio::time::timeout(SEARCH_PERIOD, wanted.notified()).await;
+        let _ = tokio::time::timeout(SEARCH_PERIOD, wanted.changed()).await;
     }
 }
 
@@ -313,6 +316,15 @@ pub(super) mod tests {
         fs::create_dir_all(pod_folder(root.path(), "left")).unwrap();
         let (_, later) = tokio::time::timeout(SEARCH_PERIOD * 2, found(&mut orphans)).await.unwrap();
         assert_eq!(later.folders, [Folder::Pod("left".to_owned())]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_search_continues_after_a_panic() {
+        let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+        runtime.inject("list_pod_sandboxes", Fault::Panics);
+        let mut orphans = Some(Orphans::new(&Arc::new(shared(root.path(), &runtime)), &supervisor));
+        orphans.iter().for_each(Orphans::find);
+        assert!(tokio::time::timeout(SEARCH_PERIOD * 2, found(&mut orphans)).await.is_ok());
     }
 
     #[tokio::test]
