@@ -168,4 +168,25 @@ mod tests {
         }
         assert!(pki.accepts("ca", "admin"));
     }
+
+    #[test]
+    fn a_full_disk_prevents_the_start_only_if_a_certificate_has_expired() {
+        let folder = tempfile::tempdir().unwrap();
+        let start = || crate::pki::Pki::create(folder.path());
+        let pki = start().unwrap();
+        let (ca, key) = (pki.signer("ca").unwrap(), KeyPair::from_pem(&pki.pair("admin").unwrap().key).unwrap());
+        // As on a full disk, the new key cannot be written.
+        let obstacle = folder.path().join("admin.key.part");
+        std::fs::create_dir(&obstacle).unwrap();
+        for (age_days, starts) in [(400, false), (300, true)] {
+            let params = base("admin", None, LEAF_LIFETIME, SystemTime::now() - DAY * age_days);
+            let old = params.signed_by(&key, &issuer(&ca).unwrap()).unwrap().pem();
+            std::fs::write(pki.certificate_file("admin"), &old).unwrap();
+            assert_eq!(start().is_ok(), starts, "{age_days}");
+            assert_eq!(pki.pair("admin").unwrap().certificate, old);
+        }
+        std::fs::remove_dir(obstacle).unwrap();
+        start().unwrap();
+        assert!(!Facts::of(&pki.pair("admin").unwrap().certificate).unwrap().is_due());
+    }
 }

@@ -94,13 +94,16 @@ impl Pki {
 
     /// Signs a certificate unless it is current. It keeps the names that this authority has signed before, because the server does
     /// not know those that `raftsman pki` was given. The caller holds the lock.
+    ///
+    /// If a certificate is only due and has not expired, a failed write is no error, so that a server can start on a full disk.
     pub(super) fn ensure(&self, authority: &str, name: &str, leaf: &Leaf) -> Result<()> {
-        let (mut leaf, mut lifetime) = (leaf.clone(), issue::LEAF_LIFETIME);
+        let (mut leaf, mut lifetime, mut is_usable) = (leaf.clone(), issue::LEAF_LIFETIME, false);
         if let Ok(existing) = files::read(&self.certificate_file(name))
             && self.key_file(name).is_file()
         {
             let facts = Facts::of(&existing).with_context(|| format!("{name}.crt"))?;
-            if self.is_current(authority, &existing, &facts, &leaf)? {
+            is_usable = self.is_usable(authority, &existing, &facts, &leaf)?;
+            if is_usable && !facts.is_due() {
                 return Ok(());
             }
             lifetime = facts.lifetime();
@@ -111,11 +114,19 @@ impl Pki {
                 leaf.names = [kept, leaf.names].concat();
             }
         }
-        self.write(name, &self.sign(authority, &leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?)
+        let pair = self.sign(authority, &leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?;
+        match self.write(name, &pair) {
+            Err(error) if is_usable => {
+                tracing::warn!("failed to renew {name}.crt, which is still valid: {error:#}");
+                Ok(())
+            }
+            written => written,
+        }
     }
 
-    fn is_current(&self, authority: &str, pem: &str, facts: &Facts, wanted: &Leaf) -> Result<bool> {
-        if facts.is_due() || !wanted.names.iter().all(|name| facts.names.contains(&read::canonical(name))) {
+    fn is_usable(&self, authority: &str, pem: &str, facts: &Facts, wanted: &Leaf) -> Result<bool> {
+        if facts.remaining().is_zero() || !wanted.names.iter().all(|name| facts.names.contains(&read::canonical(name)))
+        {
             return Ok(false);
         }
         // Without the authority's key, the certificate can only be kept; also if an operator brought one from elsewhere.
