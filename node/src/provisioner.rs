@@ -10,7 +10,7 @@ use crate::container_setup::storage::make_folder;
 use crate::files::tree;
 use api_client::events::Level;
 use api_client::key::escape;
-use api_client::volumes::{FINALIZER, claim_of, class_of_claim, node_of_volume};
+use api_client::volumes::{FINALIZER, class_of_claim, node_of_volume};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue, Recorder};
 use daemon::Supervisor;
@@ -59,12 +59,10 @@ pub fn start(client: Client, nodes: Nodes, supervisor: &Supervisor) {
     });
     let keys = claims.clone();
     provisioner.volumes.on_change(move |delta| {
-        // A claim that was not bound yet needs a new volume.
         if let Delta::Deleted(volume) = delta
-            && let Some(claim) = claim_of(volume)
-            && let (Some(namespace), Some(name)) = (&claim.namespace, &claim.name)
+            && let Some(claim) = plan::waiting_claim(volume)
         {
-            keys.add(Key::new(namespace.as_str(), name.as_str()));
+            keys.add(claim);
         }
     });
     let keys = removals.clone();
@@ -341,7 +339,8 @@ mod tests {
             "metadata": {"name": "data", "namespace": "a", "uid": "u1", "resourceVersion": "1", "annotations": annotations},
             "spec": {"storageClassName": "c", "resources": {"requests": {"storage": "1Gi"}}}});
         let typed = serde_json::from_value(claim.clone()).unwrap();
-        let volume = plan::volume(&typed, "Delete", "n1", Path::new(SIMULATED)).unwrap();
+        let mut volume = plan::volume(&typed, "Delete", "n1", Path::new(SIMULATED)).unwrap();
+        volume["status"] = json!({"phase": "Pending"});
         let recreated = CancellationToken::new();
         let state = (claim, volume, CancellationToken::new(), recreated.clone());
         let service = service_fn(move |request: Request<Body>| {

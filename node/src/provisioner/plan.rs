@@ -1,8 +1,9 @@
 //! Decides which volumes to create and to delete. Pure.
 
+use api_client::Key;
 use api_client::volumes::{
-    BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, class_of_claim,
-    reference_to, volume_name,
+    BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, claim_of,
+    class_of_claim, reference_to, volume_name,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -17,6 +18,16 @@ pub(super) fn node_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     let is_ours = PROVISIONER.iter().any(|key| annotation(claim, key) == Some(NAME));
     let is_waiting = volume_name(claim).is_empty() && claim.metadata.deletion_timestamp.is_none();
     annotation(claim, SELECTED_NODE).filter(|_| is_ours && is_waiting)
+}
+
+/// The claim of a volume that was not bound yet. It needs a new volume if this one is deleted.
+///
+/// In later phases the folder can have data that a user wants to keep. If the informer still shows the claim as unbound, a new volume
+/// would take over the folder, and the policy `Delete` of the class would remove it.
+pub(super) fn waiting_claim(volume: &PersistentVolume) -> Option<Key> {
+    let phase = volume.status.as_ref()?.phase.as_deref();
+    let claim = claim_of(volume).filter(|_| phase == Some("Pending"))?;
+    Some(Key::new(claim.namespace.as_deref()?, claim.name.as_deref()?))
 }
 
 /// Name of the volume for a claim.
@@ -88,7 +99,7 @@ pub(super) fn removal(volume: &PersistentVolume) -> Removal {
     match (policy, phase) {
         (Some("Delete"), Some("Released" | "Failed")) if had_claim || is_deleted => Removal::Delete,
         (Some("Delete"), Some("Available")) if is_deleted => Removal::Delete,
-        // It can no longer be bound, and its claim needs the name for a new volume.
+        // The controller does not select a deleted volume, and the claim needs the name for a new one.
         (Some("Delete"), Some("Pending")) if is_deleted && is_held => Removal::Release,
         (Some("Delete"), _) => Removal::Keep,
         _ if is_deleted && is_held => Removal::Release,
@@ -163,6 +174,15 @@ mod tests {
         assert_eq!(decide("Delete", "Released", false), Removal::Delete);
         assert_eq!(decide("Retain", "Released", false), Removal::Keep);
         assert_eq!(decide("Retain", "Released", true), Removal::Release);
+    }
+
+    #[test]
+    fn a_deleted_volume_that_can_have_data_is_not_created_again() {
+        let mut object = volume(&claim(json!({})), "Retain", "n1", Path::new("/s/pvc-u1")).unwrap();
+        for (phase, expected) in [("Pending", Some(Key::new("a", "data"))), ("Bound", None), ("Released", None)] {
+            object["status"] = json!({"phase": phase});
+            assert_eq!(waiting_claim(&serde_json::from_value(object.clone()).unwrap()), expected, "{phase}");
+        }
     }
 
     #[test]
