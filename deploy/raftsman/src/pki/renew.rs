@@ -5,6 +5,7 @@ use super::store_ca::STORE_CA;
 use super::{AUTHORITIES, FRONT_PROXY_CA, Facts, Pair, Pki, Use, read};
 use crate::files;
 use anyhow::{Context, Result, bail};
+use std::sync::Once;
 use std::time::Duration;
 
 /// Maximum number of former names that a certificate keeps. A server whose address or host name changes adds one each time. The
@@ -117,7 +118,9 @@ impl Pki {
         let pair = self.sign(authority, &leaf, lifetime).with_context(|| format!("{name}.crt must be signed"))?;
         match self.write(name, &pair) {
             Err(error) if is_usable => {
-                tracing::warn!("failed to renew {name}.crt, which is still valid: {error:#}");
+                // A server tries again every few seconds, and has its own warning for certificates that expire soon.
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| tracing::warn!("failed to renew {name}.crt, which is still valid: {error:#}"));
                 Ok(())
             }
             written => written,
