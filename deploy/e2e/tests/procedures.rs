@@ -115,7 +115,6 @@ fn a_new_cluster_encrypts_secrets_only_with_keys_that_were_copied_to_all_servers
     let mut machines = Machines::create()?;
     distribute_keys(&machines)?;
     start_cluster(&mut machines, &ALL, "--secrets-encryption")?;
-    // The last server can lose its quorum before it finds the error.
     machines.until_one_fails(&ALL, "the other servers could not read Secrets")?;
     machines.run("for name in a b c; do test ! -e $name/pki/encryption.yaml; done")?;
 
