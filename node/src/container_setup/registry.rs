@@ -1,7 +1,7 @@
 //! Selects the credentials for an image from the pod's `imagePullSecrets`.
 
 use super::ContainerSetup;
-use crate::api_request::request;
+use crate::api_request::API_MAX;
 use api_client::key::escape;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -51,15 +51,20 @@ impl ContainerSetup {
         let (mut matching, mut missing) = (Matching::new(image), Vec::new());
         let references = pod.spec.iter().flat_map(|spec| spec.image_pull_secrets.iter().flatten());
         let mut seen = HashSet::new();
+        // One limit for all requests, so that many secrets do not multiply the wait for an API server that does not respond.
+        let mut time_left = API_MAX;
         // A pod can name thousands of secrets, also the same one again and again. Only one of them is in memory at a time.
         for reference in references.filter(|reference| seen.insert(reference.name.as_str())) {
             // The API allows empty names, which Helm charts often produce. The kubelet skips them.
             if reference.name.is_empty() {
                 continue;
             }
-            let fetched = request("get an image pull secret", api.get_opt(&escape(&reference.name))).await;
-            let fetched = fetched.inspect_err(|error| tracing::debug!(namespace, secret = reference.name, "{error}"));
-            let Ok(Some(mut secret)) = fetched else {
+            let begun = tokio::time::Instant::now();
+            let fetched = tokio::time::timeout(time_left, api.get_opt(&escape(&reference.name))).await;
+            time_left = time_left.saturating_sub(begun.elapsed());
+            let Ok(Ok(Some(mut secret))) = fetched else {
+                let error = fetched.ok().and_then(Result::err);
+                tracing::debug!(namespace, secret = reference.name, ?error, "failed to get an image pull secret");
                 missing.push(reference.name.clone());
                 continue;
             };
@@ -337,9 +342,9 @@ mod tests {
         assert_eq!((credentials.len(), missing), (1, vec!["bad".to_owned()]));
 
         api.hang();
-        let limit = std::time::Duration::from_secs(60);
+        let limit = API_MAX * 3 / 2;
         let fetched = tokio::time::timeout(limit, setup.credentials(&pod, "registry.test/web")).await;
-        assert_eq!(fetched.expect("each request has a time limit").unwrap().1, ["bad", "good"]);
+        assert_eq!(fetched.expect("all requests share one time limit").unwrap().1, ["bad", "good"]);
     }
 
     /// Without limits, a pod of a few kilobytes could make the agent keep gigabytes.
