@@ -13,6 +13,8 @@ use std::time::Duration;
 const BYTES_MAX: usize = 64 << 20;
 /// Memory of an entry besides the text of its key and value. An object can have 100,000 tiny entries.
 const ENTRY_BYTES: usize = 64;
+/// Estimated memory of the error of an unreadable object, besides its text.
+const ERROR_BYTES: usize = 512;
 /// Objects that are longer together need a slot, because all pods of a node fetch theirs at the same time after a start.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 /// Pods and containers whose long objects are in memory at the same time.
@@ -121,6 +123,7 @@ impl Fetcher {
                 Kind::Secret => secrets.get_opt(&escape(name)).await.map(|one| sources.insert_secret(name, one)),
             };
             if let Err(error) = fetched {
+                sources.bytes += ERROR_BYTES + name.len() + error.to_string().len();
                 sources.failed.insert((*kind, name.clone()), error);
             }
             if sources.bytes > BYTES_MAX {
@@ -251,6 +254,15 @@ mod tests {
         assert!(fetcher.fetch("a", &wanted(3)).await.is_ok());
         let error = fetcher.fetch("a", &wanted(1000)).await.unwrap_err();
         assert_eq!(error.to_string(), "the ConfigMaps and secrets are longer than 67108864 bytes");
+    }
+
+    #[tokio::test]
+    async fn the_errors_of_unreadable_objects_count_towards_the_limits() {
+        let respond = |_: Request<kube::client::Body>| async { Err::<Response<Body>, _>("x".repeat(600_000)) };
+        let fetcher = Fetcher::new(Client::new(tower::service_fn(respond), "default"));
+        assert!(!fetcher.fetch_readable("a", &wanted(1)).await.unwrap().has_slot());
+        assert!(fetcher.fetch_readable("a", &wanted(2)).await.unwrap().has_slot());
+        assert!(matches!(fetcher.fetch_readable("a", &wanted(200)).await, Err(FetchError::TooLong)));
     }
 
     #[tokio::test]
