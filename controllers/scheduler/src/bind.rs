@@ -4,23 +4,22 @@ use crate::plugins::default_preemption::PREEMPTION_REASON;
 use crate::pod_info::{PodInfo, nominated_node};
 use api_client::Poster;
 use api_client::events::condition_message;
+use api_client::leader::NotLeading;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use kube::core::Status;
 use kube::{Api, Client};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Beginnings of the API server's messages while the store elects a leader. A write with one of the first two may have taken effect.
-const ELECTION_ERRORS: [&str; 3] =
-    ["etcdserver: leader changed", "etcdserver: request timed out", "etcdserver: no leader"];
-/// Retries of a request after these errors. They last at least 10 s. In a longer outage the scheduler loses its Lease,
+/// Parts of the store's messages for a write that exceeds a size limit. Only the message distinguishes them from its timeouts.
+const SIZE_ERRORS: [&str; 3] = ["request is too large", "message larger than max", "database space exceeded"];
+/// Retries of a request with an unknown outcome. They last at least 10 s. In a longer outage the scheduler loses its Lease,
 /// and the next one lists the pods again.
-const ELECTION_RETRIES_MAX: usize = 20;
-const ELECTION_RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRIES_MAX: usize = 20;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Binds a pod to a node (`POST pods/NAME/binding`). Also succeeds if an earlier request has bound it to this node.
 ///
@@ -35,33 +34,48 @@ pub async fn bind(poster: &Poster, pod: &PodInfo, node: &str) -> Result<(), kube
         target: Target { api_version: "v1", kind: "Node", name: node },
     };
     let post = || poster.post(["/api/v1/namespaces/", namespace, "/pods/", name, "/binding"].concat(), &binding);
-    match retry_during_election(post).await {
-        Err(kube::Error::Api(status))
-            if status.code == 409 && status.message.ends_with(&format!("is already assigned to node {node:?}")) =>
-        {
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    let Err(error) = retry_while_unknown(post).await else { return Ok(()) };
+    // Any error can be the response to a retry, also to one by the client. Boxed, because this future is large and rarely needed.
+    if Box::pin(is_bound(poster.client(), pod, node)).await { Ok(()) } else { Err(error) }
 }
 
-/// Repeats a request while the store elects a leader, up to [`ELECTION_RETRIES_MAX`] times. A write can take effect despite such an
-/// error. If it counted as failed, the next pod could get the same resources before the watch shows that they are taken.
-pub(crate) async fn retry_during_election<T, F: Future<Output = Result<T, kube::Error>>>(
+/// True if the API server shows the pod on this node.
+async fn is_bound(client: &Client, pod: &PodInfo, node: &str) -> bool {
+    let api = pods(client, pod);
+    let stored = retry_while_unknown(|| api.get(pod.name())).await;
+    stored.is_ok_and(|stored| {
+        stored.metadata.uid == pod.pod.metadata.uid
+            && stored.spec.and_then(|spec| spec.node_name).as_deref() == Some(node)
+    })
+}
+
+/// Repeats a request while its outcome is unknown, up to [`RETRIES_MAX`] times. If such a write counted as failed, the next pod
+/// could get the same resources before the watch shows that they are taken.
+pub(crate) async fn retry_while_unknown<T, F: Future<Output = Result<T, kube::Error>>>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, kube::Error> {
-    for _ in 0..ELECTION_RETRIES_MAX {
+    for _ in 0..RETRIES_MAX {
         match request().await {
-            Err(kube::Error::Api(status)) if is_election_error(&status) => {}
+            Err(error) if is_outcome_unknown(&error) => {}
             outcome => return outcome,
         }
-        tokio::time::sleep(ELECTION_RETRY_DELAY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     request().await
 }
 
-fn is_election_error(status: &Status) -> bool {
-    status.code == 500 && ELECTION_ERRORS.into_iter().any(|error| status.message.starts_with(error))
+/// Lasting rejections with the status 500 do not count, because their retries would occupy the slots of other pods.
+fn is_outcome_unknown(error: &kube::Error) -> bool {
+    match error {
+        // A failed admission webhook has this reason. Errors of the store have none.
+        kube::Error::Api(status) if status.code == 500 => {
+            status.reason != "InternalError" && !SIZE_ERRORS.into_iter().any(|text| status.message.contains(text))
+        }
+        kube::Error::Api(status) => status.code > 500,
+        kube::Error::Service(error) => !error.is::<NotLeading>(),
+        kube::Error::SerdeError(_) => false,
+        _ => true,
+    }
 }
 
 /// A Binding that borrows its strings.
@@ -161,8 +175,9 @@ mod tests {
     use crate::testing::{failure, object, pod};
     use api_client::testing::Server;
     use kube::client::Body;
-    use std::convert::Infallible;
+    use parking_lot::Mutex;
     use std::sync::Arc;
+    use tower::BoxError;
 
     #[tokio::test]
     async fn a_long_message_is_truncated_and_written_once() {
@@ -176,22 +191,61 @@ mod tests {
         assert_eq!(server.writes().len(), 1);
     }
 
+    type Outcome = Result<http::Response<Body>, BoxError>;
+
+    /// Binds the pod `p` to the node `n`. The posts get these responses, all of which must be used, and reads return `stored`.
+    async fn is_bound_after(responses: Vec<Outcome>, stored: &str) -> bool {
+        let (responses, stored) = (Arc::new(Mutex::new(responses)), serde_json::to_vec(&*pod(stored).pod).unwrap());
+        let left = Arc::clone(&responses);
+        let server = tower::service_fn(move |request: http::Request<Body>| {
+            std::future::ready(match *request.method() {
+                http::Method::GET => Ok(http::Response::new(Body::from(stored.clone()))),
+                _ => left.lock().remove(0),
+            })
+        });
+        let is_bound = bind(&Client::new(server, "a").into(), &pod("p"), "n").await.is_ok();
+        assert_eq!(responses.lock().len(), 0, "unused responses");
+        is_bound
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_binding_with_an_unknown_outcome_is_repeated_until_the_node_of_the_pod_is_known() {
-        for (first, node, is_bound) in [
-            ("etcdserver: leader changed", "n", true),
-            ("etcdserver: request timed out", "n", true),
-            ("etcdserver: leader changed", "other", false),
-            ("etcdserver: request is too large", "n", false),
+        for (stored, is_bound) in
+            [("p node=n", true), ("p node=other", false), ("replacement node=n", false), ("p", false)]
+        {
+            for first in [
+                Ok(failure(500, "etcdserver: leader changed")),
+                Ok(failure(500, "etcdserver: request timed out")),
+                Ok(failure(500, "error reading from server: EOF")),
+                Ok(failure(502, "")),
+                Ok(failure(504, "")),
+                Err("connection reset".into()),
+            ] {
+                let responses = vec![first, Ok(failure(500, "etcdserver: no leader")), Ok(failure(409, ""))];
+                assert_eq!(is_bound_after(responses, stored).await, is_bound, "{stored}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_pod_is_read_after_a_rejected_retry_and_after_the_last_one() {
+        assert!(is_bound_after(vec![Ok(failure(504, "")), Ok(failure(403, ""))], "p node=n").await);
+        assert!(is_bound_after((0..=RETRIES_MAX).map(|_| Ok(failure(504, ""))).collect(), "p node=n").await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_binding_is_not_repeated() {
+        let of_webhook = json!({"status": "Failure", "code": 500, "reason": "InternalError"}).to_string();
+        for response in [
+            Ok(failure(403, "")),
+            Ok(failure(500, "etcdserver: request is too large")),
+            Ok(failure(500, "etcdserver: mvcc: database space exceeded")),
+            Ok(http::Response::builder().status(500).body(Body::from(of_webhook.into_bytes())).unwrap()),
+            Err(NotLeading.into()),
         ] {
-            let assigned = r#"pod p is already assigned to node "n""#;
-            let mut responses = [(500, first), (500, "etcdserver: no leader"), (409, assigned)].into_iter();
-            let server = tower::service_fn(move |_: http::Request<Body>| {
-                let (code, message) = responses.next().unwrap();
-                std::future::ready(Ok::<_, Infallible>(failure(code, message)))
-            });
-            let poster = Poster::from(Client::new(server, "a"));
-            assert_eq!(bind(&poster, &pod("p"), node).await.is_ok(), is_bound, "{first}, {node}");
+            let start = tokio::time::Instant::now();
+            assert!(!is_bound_after(vec![response], "p").await);
+            assert_eq!(start.elapsed(), Duration::ZERO);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps allocations from the decision until the informer shows them, and writes them into the claims.
 
-use crate::bind::retry_during_election;
+use crate::bind::retry_while_unknown;
 use crate::framework::{Failure, Step};
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
@@ -104,7 +104,7 @@ impl Reservations {
     ) -> Result<ResourceClaim, Error> {
         let (api, name, parameters) = (self.api(seen), seen.name_any(), PostParams::default());
         for _ in 0..ATTEMPTS_MAX {
-            let mut claim = retry_during_election(|| api.get(&name)).await?;
+            let mut claim = retry_while_unknown(|| api.get(&name)).await?;
             if claim.uid() != seen.uid()
                 || claim.metadata.deletion_timestamp.is_some()
                 || !is_expected(allocation(&claim), allocation(seen), wanted)
@@ -130,9 +130,17 @@ impl Reservations {
             // The wanted allocation has parameters from the informer.
             unpack_claim(&mut claim);
             // A repeated write conflicts if the first one has taken effect. The next read then shows the reservation.
-            match retry_during_election(|| api.replace_status(&name, &parameters, &claim)).await {
+            match retry_while_unknown(|| api.replace_status(&name, &parameters, &claim)).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
-                outcome => return Ok(outcome?),
+                // Any other error can be the response to a retry, too.
+                Err(error) => {
+                    let stored = retry_while_unknown(|| api.get(&name)).await.ok();
+                    let is_written = |stored: &ResourceClaim| {
+                        is_reserved_for(stored, &pod.pod) && is_expected(allocation(stored), allocation(seen), wanted)
+                    };
+                    return stored.filter(is_written).ok_or_else(|| error.into());
+                }
+                Ok(written) => return Ok(written),
             }
         }
         Err(format!("other clients keep changing {name}").into())
@@ -212,6 +220,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_allocation_that_is_stored_despite_an_error_counts_as_written() {
+        assert_written_despite(500, "etcdserver: leader changed").await;
+        assert_written_despite(504, "timeout").await;
+        assert_written_despite(429, "the response to a retry by the client").await;
+    }
+
+    async fn assert_written_despite(code: u16, message: &'static str) {
         let path = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
         let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": {}});
         let server = api_client::testing::Server::with([(path, claim)]);
@@ -221,7 +235,7 @@ mod tests {
             let client = client.clone();
             async move {
                 let response = client.send(request).await?;
-                Ok::<_, kube::Error>(if is_lost { failure(500, "etcdserver: leader changed") } else { response })
+                Ok::<_, kube::Error>(if is_lost { failure(code, message) } else { response })
             }
         });
         let reservations = Reservations::new(Client::new(service, "a"), Arc::new(Listers::detached()));
