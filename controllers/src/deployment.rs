@@ -5,6 +5,7 @@ mod controller;
 pub mod numbers;
 pub mod plan;
 pub mod progress;
+pub mod rollback;
 pub mod scale;
 pub mod template;
 

@@ -116,7 +116,12 @@ impl Controller {
             Step::Revision(revision) => Some(revision),
             _ => None,
         };
+        let rolls_back = matches!(step, Step::RollBack(_));
         self.carry_out(&observed, step, &mut status).await?;
+        if rolls_back {
+            // A write of the status would conflict. The changed Deployment is reconciled again.
+            return Ok(Next::Wait);
+        }
         self.update_status(&observed.deployment, &status, revision).await?;
         let seconds = progress::seconds_to_deadline(&observed.deployment, &status, observed.now);
         Ok(seconds.map_or(Next::Wait, |seconds| Next::After(Duration::from_secs(seconds))))
@@ -154,6 +159,12 @@ impl Controller {
                 });
                 let sets = self.sets(deployment);
                 sets.patch(name(&set.metadata), &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+            }
+            Step::RollBack(rollback) => {
+                let api: Api<Deployment> = Api::namespaced(self.client.clone(), namespace(deployment));
+                api.replace(name(&deployment.metadata), &PostParams::default(), &rollback.deployment).await?;
+                self.recorder.event(deployment.as_ref(), rollback.level, rollback.reason, rollback.message);
+                Ok(())
             }
             Step::Resize(resizes) => {
                 for (set, size) in resizes {
@@ -342,5 +353,45 @@ mod tests {
             has_failed = controller.reconcile(Key::new("a", "web")).await.is_err();
         }
         assert_eq!((sets().count(), has_failed), (3, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_rollback_annotation_restores_the_template_and_annotations_of_a_revision() {
+        let (path, rollback_to) = ("/apis/apps/v1/namespaces/a/deployments/web", "deprecated.deployment.rollback.to");
+        let version = |number: i64| {
+            let (labels, text) = (json!({"app": "web"}), number.to_string());
+            let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": text}]}});
+            let annotations = json!({REVISION: "3", format!("only-in-{number}"): ""});
+            json!({"metadata": {"name": "web", "namespace": "a", "uid": "d", "annotations": annotations},
+                "spec": {"replicas": 0, "selector": {"matchLabels": labels}, "template": template}})
+        };
+        for (requested, is_paused, restored, reason) in [
+            ("1", false, 1, Some("DeploymentRollback")),
+            ("0", false, 2, Some("DeploymentRollback")),
+            ("3", false, 3, Some("DeploymentRollbackTemplateUnchanged")),
+            ("9", false, 3, Some("DeploymentRollbackRevisionNotFound")),
+            ("x", false, 3, None),
+            ("1", true, 3, None),
+        ] {
+            let mut deployment = version(3);
+            deployment["metadata"]["annotations"][rollback_to] = json!(requested);
+            deployment["spec"]["paused"] = json!(is_paused);
+            let server = Server::with([(path, deployment)]);
+            let (context, events) = testing::context_with_events(&server.client());
+            for number in 1..=3 {
+                context.informers.replica_sets.apply(template::new_set(&typed(version(number)), number, 0));
+            }
+            context.informers.deployments.apply(typed(server.get(path).unwrap()));
+            start(&context);
+            let events = testing::posted_events(&events).await;
+            let reasons: Vec<_> = events.iter().filter_map(|event| event.split(' ').nth(1)).collect();
+            assert_eq!(reasons, reason.as_slice(), "{requested}");
+            let (stored, mut expected) = (server.get(path).unwrap(), version(restored));
+            if reason.is_none() {
+                expected["metadata"]["annotations"][rollback_to] = json!(requested);
+            }
+            assert_eq!(stored["metadata"]["annotations"], expected["metadata"]["annotations"]);
+            assert_eq!(stored["spec"]["template"], expected["spec"]["template"]);
+        }
     }
 }

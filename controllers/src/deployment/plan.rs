@@ -2,7 +2,7 @@
 
 use super::numbers::*;
 use super::template::{new_set, next_revision, revision, set_annotations, split};
-use super::{progress, scale};
+use super::{progress, rollback, scale};
 use crate::objects::{Labels, is_terminating, phase, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentCondition, DeploymentStatus, ReplicaSet};
@@ -30,6 +30,8 @@ pub enum Step {
     Annotate(Arc<ReplicaSet>, Labels),
     /// Write the revision annotation of the Deployment.
     Revision(i64),
+    /// Update the Deployment, because its annotation requests a rollback.
+    RollBack(Box<rollback::Rollback>),
     /// Change the numbers of replicas.
     Resize(Vec<scale::Resize>),
     /// Delete sets beyond the history limit.
@@ -61,6 +63,9 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
         && let Some(step) = update_revision(deployment, new, &old)
     {
         return (step, status);
+    }
+    if !is_paused && let Some(rollback) = rollback::plan(deployment, new.as_ref(), &old) {
+        return (Step::RollBack(Box::new(rollback)), status);
     }
     if only_scales {
         let step = if resizes.is_empty() { clean_up(deployment, &old) } else { Step::Resize(resizes) };

@@ -15,6 +15,8 @@ pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Annotation with the earlier revision numbers of a template that was rolled back to.
 pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
+/// Annotation that requests a rollback to a revision; 0 stands for the previous one.
+pub const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
 /// Annotations that are not copied from a Deployment to its ReplicaSets.
 const NOT_COPIED: &[&str] = &[
@@ -23,7 +25,7 @@ const NOT_COPIED: &[&str] = &[
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
-    "deprecated.deployment.rollback.to",
+    ROLLBACK_TO,
 ];
 
 /// Longest history of revisions, about 100 numbers (kube-controller-manager: `maxRevHistoryLengthInChars`).
@@ -69,7 +71,7 @@ pub fn new_set(deployment: &Deployment, revision: i64, set_replicas: i32) -> Rep
     let labels: Option<Labels> = metadata.labels.clone();
     let mut selector = spec.selector;
     selector.match_labels.get_or_insert_default().insert(POD_TEMPLATE_HASH.to_owned(), hash.clone());
-    let mut annotations = copied_annotations(deployment);
+    let mut annotations = copied_annotations(&deployment.metadata);
     annotations.insert(REVISION.to_owned(), revision.to_string());
     annotations.extend(scale_annotations(deployment));
     ReplicaSet {
@@ -94,7 +96,7 @@ pub fn new_set(deployment: &Deployment, revision: i64, set_replicas: i32) -> Rep
 /// The annotations that a set should have for this revision, or `None` if it has them.
 pub fn set_annotations(deployment: &Deployment, set: &ReplicaSet, revision: i64) -> Option<Labels> {
     let mut wanted = set.metadata.annotations.clone().unwrap_or_default();
-    wanted.extend(copied_annotations(deployment));
+    wanted.extend(copied_annotations(&deployment.metadata));
     let old = self::revision(&set.metadata);
     if old < revision {
         if old > 0 {
@@ -104,6 +106,16 @@ pub fn set_annotations(deployment: &Deployment, set: &ReplicaSet, revision: i64)
         wanted.insert(REVISION.to_owned(), revision.to_string());
     }
     Some(wanted).filter(|wanted| Some(wanted) != set.metadata.annotations.as_ref())
+}
+
+/// Gives a Deployment the template and the annotations that were copied to a set.
+pub fn restore(deployment: &mut Deployment, set: &ReplicaSet) {
+    let template = set.spec.template.clone().unwrap_or_default();
+    deployment.spec.template =
+        PodTemplateSpec { metadata: Some(metadata_without_hash(&template)), spec: template.spec };
+    let annotations = deployment.metadata.annotations.get_or_insert_default();
+    annotations.retain(|key, _| NOT_COPIED.contains(&key.as_str()));
+    annotations.extend(copied_annotations(&set.metadata));
 }
 
 /// Adds a number to the history and removes the oldest ones if it would become too long.
@@ -171,8 +183,8 @@ fn metadata_without_hash(template: &PodTemplateSpec) -> ObjectMeta {
     metadata
 }
 
-fn copied_annotations(deployment: &Deployment) -> Labels {
-    let all = deployment.metadata.annotations.iter().flatten();
+fn copied_annotations(meta: &ObjectMeta) -> Labels {
+    let all = meta.annotations.iter().flatten();
     all.filter(|(key, _)| !NOT_COPIED.contains(&key.as_str()))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()

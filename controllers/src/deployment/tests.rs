@@ -107,6 +107,7 @@ fn describe(step: &Step) -> String {
         }
         Step::Annotate(set, annotations) => format!("annotate {} revision={}", set_name(set), annotations[REVISION]),
         Step::Revision(revision) => format!("revision {revision}"),
+        Step::RollBack(rollback) => rollback.message.clone(),
         Step::Resize(resizes) => {
             let sizes: Vec<_> = resizes.iter().map(|(set, size)| format!("{}={size}", set_name(set))).collect();
             format!("resize {}", sizes.join(" "))
