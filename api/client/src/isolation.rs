@@ -1,6 +1,7 @@
 //! A NetworkPolicy with addresses instead of selectors, as a controller passes it to the nodes.
 //!
 //! Nodes may not read the pods of other nodes, so they cannot resolve selectors themselves. Each policy is a ConfigMap.
+//! Addresses that do not fit are in further ones, which nodes treat as separate policies.
 
 mod enforcement;
 mod sandboxes;

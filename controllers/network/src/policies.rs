@@ -48,8 +48,8 @@ const NAMESPACE_FULL: &str =
     "The policies of the namespace have too many rules and peers; this one allows no connections";
 const NAMESPACE_BLOCKED: &str = "The policies of the namespace have too many rules and peers; this one allows no connections. \
     Its pod selector does not fit either, so new pods that it does not select cannot start";
-const TOO_MANY_PODS: &str = "The policy selects too many pods; it allows no connections, further new pods cannot start, \
-    and further running pods are not isolated";
+const TOO_MANY_PODS: &str =
+    "The policy selects too many pods; it allows no connections, and further new pods cannot start";
 
 struct Controller {
     api: Api<ConfigMap>,
@@ -140,12 +140,9 @@ impl Controller {
         {
             return Ok(Next::After(BATCH_DELAY));
         }
-        let name = config_map_name(&key);
-        let existing = self.resolved.index().get(&Key::new(NAMESPACE, &name));
+        let names = part_names(&key);
         let Some(policy) = self.policies.index().get(&key) else {
-            if existing.is_some() {
-                self.api.delete(&name, &DeleteParams::default()).await?;
-            }
+            self.delete(&names).await?;
             self.reserve(&key, 0);
             self.warnings.lock().remove(&key);
             return Ok(Next::Wait);
@@ -155,19 +152,20 @@ impl Controller {
         let resolve = move || Cluster { pods: own.pods.index(), namespaces: own.namespaces.index() }.resolve(&object);
         let resolved = tokio::task::spawn_blocking(resolve).await;
         let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
-        let mut text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
-        let old = existing.and_then(|existing| Policy::read(&existing).ok());
-        let has_too_many_pods = text.len() > overflow::TEXT_BYTES_MAX;
+        let text_bytes = serde_json::to_vec(&wanted).map_err(kube::Error::SerdeError)?.len();
+        let old: Vec<_> =
+            names.iter().map(|name| self.stored(name).and_then(|part| Policy::read(&part).ok())).collect();
+        let has_too_many_pods = text_bytes > overflow::TEXT_BYTES_MAX;
+        let mut further = Vec::new();
         if has_too_many_pods {
-            overflow::cut_addresses(&mut wanted, old.as_ref()).map_err(kube::Error::SerdeError)?;
-            text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
+            further = overflow::split(&mut wanted, &old).map_err(kube::Error::SerdeError)?;
         }
         let mut warning = is_cut.then_some(TOO_MANY_RULES);
         if wanted.selector.is_none() {
             warning = warning.or(Some(LONG_SELECTOR));
         }
         let decoded_bytes = selector_size(wanted.selector.as_ref()) * SELECTOR_PART_BYTES;
-        if !self.reserve(&key, text.len() + decoded_bytes) {
+        if !self.reserve(&key, text_bytes + decoded_bytes) {
             wanted.ingress.iter_mut().chain(&mut wanted.egress).for_each(Vec::clear);
             warning = Some(NAMESPACE_FULL);
             let selector = serde_json::to_vec(&wanted.selector).map_err(kube::Error::SerdeError)?;
@@ -175,18 +173,38 @@ impl Controller {
                 wanted.selector = Some(LabelSelector::default());
                 warning = Some(NAMESPACE_BLOCKED);
             }
-            text = serde_json::to_string(&wanted).map_err(kube::Error::SerdeError)?;
         }
         // Also without a write, because a pod or rule that is left out does not change the ConfigMap.
         self.set_warning(&policy, has_too_many_pods.then_some(TOO_MANY_PODS).or(warning));
-        if old.as_ref() == Some(&wanted) {
-            return Ok(Next::Wait);
+        // Changes of pods move addresses only to earlier parts, so they stay isolated between these writes.
+        for ((part, old), name) in std::iter::once(&wanted).chain(&further).zip(&old).zip(&names) {
+            if old.as_ref() != Some(part) {
+                self.write(&key, name, part).await?;
+            }
         }
+        self.delete(&names[1 + further.len()..]).await?;
+        Ok(Next::Wait)
+    }
+
+    fn stored(&self, name: &str) -> Option<Arc<ConfigMap>> {
+        self.resolved.index().get(&Key::new(NAMESPACE, name))
+    }
+
+    async fn write(&self, key: &Key, name: &str, part: &Policy) -> Result<(), kube::Error> {
+        let text = serde_json::to_string(part).map_err(kube::Error::SerdeError)?;
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": name, "labels": {LABEL: ""}, "annotations": {LABEL: key.to_string()}},
             "data": {DATA_KEY: text}});
-        self.api.patch(&name, &PatchParams::apply(NAME).force(), &Patch::Apply(object)).await?;
-        Ok(Next::Wait)
+        self.api.patch(name, &PatchParams::apply(NAME).force(), &Patch::Apply(object)).await.map(drop)
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), kube::Error> {
+        for name in names {
+            if self.stored(name).is_some() {
+                self.api.delete(name, &DeleteParams::default()).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Posts the warning of a policy, unless it is unchanged and was posted within [`WARNING_PERIOD`].
@@ -212,6 +230,13 @@ impl Controller {
         admitted.into_iter().for_each(|other| self.queue.add(other));
         is_granted
     }
+}
+
+/// The names of all ConfigMaps that a policy can have. Most policies need only the first.
+fn part_names(policy: &Key) -> Vec<String> {
+    let first = config_map_name(policy);
+    let further = (1..overflow::PARTS_MAX).map(|number| format!("{first}-{number}"));
+    std::iter::once(first.clone()).chain(further).collect()
 }
 
 /// A hash, because namespace and name together can be too long for a name.

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule};
 use parking_lot::Mutex;
 use serde_json::{Value, from_value, json};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Resolves a policy for the pods `db` of the namespace `shop`, and checks that `may_depend_on` misses no pod.
@@ -335,6 +336,9 @@ async fn write_config_map(controller: &Arc<Controller>, server: &Server, key: Ke
     // This server does not create objects by a patch.
     let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
     server.put(&path, json!({"metadata": {}}));
+    for part in [1, 2].map(|number| format!("{path}-{number}")).iter().filter(|part| server.get(part).is_none()) {
+        server.put(part, json!({"metadata": {}}));
+    }
     Arc::clone(controller).reconcile(key).await.unwrap();
     from_value(server.get(&path).unwrap()).unwrap()
 }
@@ -377,4 +381,47 @@ async fn a_policy_with_too_many_addresses_fits_and_keeps_those_that_it_isolates(
     let is_complete: Vec<bool> = policy.pods.values().map(|addresses| addresses.len() == 5000).collect();
     assert_eq!(is_complete, [false, true, true, true, true]);
     assert!(policy.selector.is_some());
+}
+
+#[tokio::test]
+async fn addresses_that_do_not_fit_are_isolated_by_further_config_maps() {
+    let server = Server::default();
+    let controller = controller(&server);
+    let (key, spec) = (Key::new("a", "p"), json!({"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{}]}));
+    // Shows the written ConfigMaps to the informer, and returns their policies.
+    let observe = || {
+        let mut parts = Vec::new();
+        for (_, mut object) in server.objects().into_iter().filter(|(_, object)| object["data"].is_object()) {
+            assert!(object["data"][DATA_KEY].as_str().unwrap().len() <= 1 << 20);
+            object["metadata"]["namespace"] = json!(NAMESPACE);
+            let object: ConfigMap = from_value(object).unwrap();
+            parts.push(Policy::read(&object).unwrap());
+            controller.resolved.apply(object);
+        }
+        parts
+    };
+    let count =
+        |parts: &[Policy]| parts.iter().flat_map(|part| part.pods.values().flatten()).collect::<HashSet<_>>().len();
+    (0..10).for_each(|node| add_full_node(&controller, node));
+    write_config_map(&controller, &server, key.clone(), spec).await;
+    let parts = observe();
+    assert_eq!((parts.len(), count(&parts)), (3, 50_000));
+    for (number, part) in parts.iter().enumerate() {
+        assert_eq!((&*part.namespace, &part.ingress, &part.egress), ("a", &Some(Vec::new()), &None));
+        assert_eq!(part.selector.is_some(), number == 0);
+    }
+    let reconcile = async || {
+        server.requests();
+        Arc::clone(&controller).reconcile(key.clone()).await.unwrap();
+        server.writes().iter().filter_map(|write| write.split(' ').next()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(reconcile().await, "");
+
+    controller.pods.delete(&Key::new("a", "p0"));
+    assert_eq!(reconcile().await, "PATCH PATCH DELETE");
+    assert_eq!(count(&observe()), 45_000);
+
+    controller.resolved.delete(&Key::new(NAMESPACE, format!("{}-2", config_map_name(&key))));
+    controller.policies.delete(&key);
+    assert_eq!(reconcile().await, "DELETE DELETE");
 }
