@@ -24,7 +24,7 @@ pub fn start(context: &Context) {
     let keys = queue.clone();
     context.informers.pods.on_change(move |delta| {
         let pod = delta.object();
-        if matches!(delta, Delta::Applied { .. }) && claims_of_pod(pod).any(|claim| claim.is_ephemeral) {
+        if matches!(delta, Delta::Applied { .. }) && has_ephemeral_volume(pod) {
             keys.add(Key::of(pod.as_ref()));
         }
     });
@@ -37,6 +37,7 @@ pub fn start(context: &Context) {
             prefixes.filter_map(|pod| pods.index().existing_key(&namespace, pod)).for_each(|key| keys.add(key));
         }
     });
+    context.informers.claims.queue_matching_on_list(&context.informers.pods, &queue, has_ephemeral_volume);
     let controller = Arc::new(Controller {
         client: (context.client_for)(NAME),
         recorder: context.recorder.named(COMPONENT),
@@ -46,6 +47,10 @@ pub fn start(context: &Context) {
         let controller = Arc::clone(&controller);
         async move { controller.reconcile(&key).await.map(|()| Next::Wait) }
     });
+}
+
+fn has_ephemeral_volume(pod: &Pod) -> bool {
+    claims_of_pod(pod).any(|claim| claim.is_ephemeral)
 }
 
 struct Controller {

@@ -53,6 +53,8 @@ mod search;
 mod selection;
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 mod trigger_time;
 
 pub use context::{ClientFor, Context, Options, SignCertificate, SignToken};

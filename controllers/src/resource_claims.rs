@@ -80,6 +80,9 @@ fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
         }
         claim_keys.add(key);
     });
+    context.informers.pods.queue_on_list(&context.informers.resource_claims, &claims);
+    let has_claims = |pod: &Pod| claims_of_pod(pod).next().is_some();
+    context.informers.resource_claims.queue_matching_on_list(&context.informers.pods, &pods, has_claims);
     (pods, claims)
 }
 

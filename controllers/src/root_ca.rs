@@ -27,6 +27,7 @@ pub fn start(context: &Context) {
     context.informers.root_ca_config_maps.on_change(move |delta| {
         keys.add(Key::new("", delta.object().metadata.namespace.clone().unwrap_or_default()));
     });
+    context.informers.root_ca_config_maps.queue_on_list(&context.informers.namespaces, &queue);
     let (keys, informers) = (queue.clone(), context.informers.clone());
     context.on_new_root_ca(move || {
         informers.namespaces.index().list().iter().for_each(|namespace| keys.add(Key::of(namespace.as_ref())));

@@ -27,6 +27,7 @@ pub fn start(context: &Context) {
             keys.add(Key::new("", account.metadata.namespace.clone().unwrap_or_default()));
         }
     });
+    context.informers.service_accounts.queue_on_list(&context.informers.namespaces, &queue);
     let (context, client) = (context.clone(), (context.client_for)(NAME));
     let informers = context.informers.clone();
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {

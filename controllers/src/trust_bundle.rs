@@ -19,6 +19,7 @@ pub fn start(context: &Context) {
     let enqueue = move || keys.add(Key::new("", SIGNER));
     enqueue();
     context.on_new_root_ca(enqueue.clone());
+    context.informers.trust_bundles.on_list(enqueue.clone());
     context.informers.trust_bundles.on_change(move |_| enqueue());
     let (own, api) = (context.clone(), Api::all((context.client_for)(NAME)));
     worker::start(&queue, 1, &context.supervisor, move |_| publish(own.clone(), api.clone()));

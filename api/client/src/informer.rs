@@ -15,7 +15,7 @@ pub(crate) use decode::map_event;
 pub use factory::InformerFactory;
 pub use writes::Writes;
 
-use crate::{Cached, Index, Key};
+use crate::{Cached, Index, Key, Queue};
 use daemon::{OnError, Supervisor, TaskKind};
 use kube::Api;
 use kube::api::WatchParams;
@@ -60,7 +60,8 @@ impl<K> Delta<K> {
     }
 }
 
-type Handler<K> = Box<dyn Fn(&Delta<K>) + Send>;
+/// Gets each change, and `None` at the end of each full list.
+type Handler<K> = Box<dyn Fn(Option<&Delta<K>>) + Send>;
 
 /// The informer of a kind, as one component uses it during a term of leadership.
 ///
@@ -118,7 +119,43 @@ impl<K: Cached> Informer<K> {
         for object in self.index().list() {
             handler(&Delta::Applied { old: None, new: object });
         }
-        handlers.push((self.term.clone(), Box::new(handler)));
+        handlers.push((self.term.clone(), Box::new(move |delta| delta.into_iter().for_each(&handler))));
+    }
+
+    /// Calls `handler` after each further full list, under the rules of [`Self::on_change`].
+    ///
+    /// An object that was created and deleted between the end of a watch and the next list causes no change. A controller that
+    /// has created it, or has read it from the API server, would otherwise wait for its events forever.
+    pub fn on_list(&self, handler: impl Fn() + Send + 'static) {
+        let mut handlers = self.shared.handlers.lock();
+        if !self.term.token().is_cancelled() {
+            let handler = move |delta: Option<&Delta<K>>| {
+                if delta.is_none() {
+                    handler();
+                }
+            };
+            handlers.push((self.term.clone(), Box::new(handler)));
+        }
+    }
+
+    /// Queues all objects of `reconciled` after each further full list of this informer; see [`Self::on_list`].
+    pub fn queue_on_list<R: Cached>(&self, reconciled: &Arc<Informer<R>>, queue: &Queue<Key>) {
+        self.queue_matching_on_list(reconciled, queue, |_| true);
+    }
+
+    /// As [`Self::queue_on_list`], but only for the objects that `filter` accepts.
+    pub fn queue_matching_on_list<R: Cached>(
+        &self,
+        reconciled: &Arc<Informer<R>>,
+        queue: &Queue<Key>,
+        filter: fn(&R) -> bool,
+    ) {
+        let (reconciled, queue) = (Arc::clone(reconciled), queue.clone());
+        self.on_list(move || {
+            for object in reconciled.index().list().iter().filter(|object| filter(object)) {
+                queue.add(Key::of(object.as_ref()));
+            }
+        });
     }
 
     /// True once a full list has arrived that was requested during this term. It shows all writes of the previous leader.
@@ -182,10 +219,10 @@ impl<K: Cached> Shared<K> {
         self.advance(seen);
         match applied {
             Some(Delta::Applied { old: Some(old), new }) if old.meta().uid != new.meta().uid => {
-                call(&handlers, &Delta::Deleted(old));
-                call(&handlers, &Delta::Applied { old: None, new });
+                call(&handlers, Some(&Delta::Deleted(old)));
+                call(&handlers, Some(&Delta::Applied { old: None, new }));
             }
-            Some(delta) => call(&handlers, &delta),
+            Some(delta) => call(&handlers, Some(&delta)),
             None => {}
         }
     }
@@ -194,12 +231,17 @@ impl<K: Cached> Shared<K> {
         let handlers = self.handlers.lock();
         let deleted = self.index.delete(key);
         self.advance(seen);
-        deleted.iter().for_each(|delta| call(&handlers, delta));
+        deleted.iter().for_each(|delta| call(&handlers, Some(delta)));
     }
 
-    /// Deletes the objects that are not in a new list.
-    fn delete_missing(&self, listed: &BTreeSet<Key>) {
+    /// Ends a full list that counts for the terms up to `term_number`. Deletes the objects that are not in it.
+    fn end_list(&self, listed: &BTreeSet<Key>, seen: Option<u64>, term_number: u64) {
         self.index.missing_from(listed).iter().for_each(|key| self.delete(key, None));
+        // Locked first, so that a controller which starts because of this list is not called for it.
+        let handlers = self.handlers.lock();
+        self.advance(seen);
+        self.listed_for.send_replace(term_number);
+        call(&handlers, None);
     }
 
     /// Sets the version that the index shows completely. This happens before handlers are called: they trigger reconciliations
@@ -216,7 +258,7 @@ impl<K: Cached> Shared<K> {
 }
 
 /// Calls the handlers. A panic ends only the term of the handler; other terms must not miss the change.
-fn call<K>(handlers: &[(Supervisor, Handler<K>)], delta: &Delta<K>) {
+fn call<K>(handlers: &[(Supervisor, Handler<K>)], delta: Option<&Delta<K>>) {
     for (term, handler) in handlers {
         if catch_unwind(AssertUnwindSafe(|| handler(delta))).is_err() {
             term.spawn(INFORMER, async { Err("a handler panicked") });

@@ -104,6 +104,7 @@ impl Controller {
                 for_resolved.add(Key::new(namespace, name));
             }
         });
+        self.resolved.queue_on_list(&self.policies, &self.queue);
         self.pods.on_change(move |delta| {
             let [old, new] = delta.states().map(|pod| pod.filter(|pod| plan::addresses(pod).next().is_some()));
             let is_same = |(old, new): (&Pod, &Pod)| {

@@ -50,6 +50,7 @@ pub fn start(context: &Context) {
         }
         keys.add(Key::new("", &delta.object().spec.node_name));
     });
+    informers.attachments.queue_on_list(&informers.nodes, &queue);
     worker::start(&queue, 1, &context.supervisor, move |key| {
         let controller = Arc::clone(&controller);
         async move { controller.reconcile(&key).await }

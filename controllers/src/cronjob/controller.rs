@@ -64,6 +64,7 @@ impl Controller {
     }
 
     fn watch(self: &Arc<Self>) {
+        self.context.informers.jobs.queue_on_list(&self.context.informers.cron_jobs, &self.queue);
         let controller = Arc::clone(self);
         self.context.informers.cron_jobs.on_change(move |delta| {
             let key = Key::of(delta.object().as_ref());

@@ -75,6 +75,8 @@ impl Controller {
     }
 
     fn watch(self: &Arc<Self>) {
+        self.context.informers.pods.queue_on_list(&self.context.informers.daemon_sets, &self.queue);
+        self.context.informers.revisions.queue_on_list(&self.context.informers.daemon_sets, &self.queue);
         let keys = self.queue.clone();
         self.context.informers.daemon_sets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);

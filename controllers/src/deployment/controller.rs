@@ -50,6 +50,7 @@ struct Controller {
 
 impl Controller {
     fn watch(self: &Arc<Self>) {
+        self.context.informers.replica_sets.queue_on_list(&self.context.informers.deployments, &self.queue);
         let queue = self.queue.clone();
         self.context.informers.deployments.on_change(move |delta| queue.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);

@@ -36,6 +36,7 @@ pub fn start(context: &Context) {
             keys.add(Key::of(endpoints.as_ref()));
         }
     });
+    context.informers.endpoints.queue_on_list(&context.informers.services, &queue);
     let (client, recorder) = ((context.client_for)(NAME), context.recorder.named(NAME));
     let (informers, tracker) = (context.informers.clone(), Arc::new(Tracker::default()));
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {

@@ -42,6 +42,7 @@ pub fn start(context: &Context) {
     queue_on_change(context, &queue);
     queue_on_zone_change(context, &queue);
     queue_on_slice_change(&informers.endpoint_slices, MANAGER, &queue);
+    informers.endpoint_slices.queue_on_list(&informers.services, &queue);
     let controller = Arc::new(Controller {
         client: (context.client_for)(NAME),
         recorder: context.recorder.named(COMPONENT),

@@ -31,6 +31,7 @@ pub fn start(context: &Context) {
     let keys = queue.clone();
     context.informers.endpoints.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
     queue_on_slice_change(&context.informers.endpoint_slices, MANAGER, &queue);
+    context.informers.endpoint_slices.queue_on_list(&context.informers.endpoints, &queue);
     let (client, recorder) = ((context.client_for)(NAME), context.recorder.named(COMPONENT));
     let informers = Arc::clone(&context.informers);
     let writes = Arc::new(Writes::new(&informers.endpoint_slices));

@@ -91,6 +91,7 @@ impl Controller {
     }
 
     fn watch(self: &Arc<Self>) {
+        self.context.informers.pods.queue_on_list(&self.context.informers.jobs, &self.queue);
         let controller = Arc::clone(self);
         self.context.informers.jobs.on_change(move |delta| controller.job_changed(delta));
         let controller = Arc::clone(self);

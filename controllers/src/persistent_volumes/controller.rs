@@ -74,6 +74,7 @@ impl Controller {
                 own.retry_volumes(name(&node.metadata));
             }
         });
+        context.informers.claims.queue_on_list(&context.informers.volumes, &controller.queue);
         controller
     }
 

@@ -66,6 +66,7 @@ impl<K: Kind> Controller<K> {
     }
 
     fn watch(self: &Arc<Self>) {
+        self.context.informers.pods.queue_on_list(&self.informer, &self.queue);
         let keys = self.queue.clone();
         self.informer.on_change(move |delta| {
             let set = delta.object().as_ref();

@@ -73,6 +73,8 @@ impl Controller {
     }
 
     fn watch(self: &Arc<Self>) {
+        self.context.informers.pods.queue_on_list(&self.context.informers.stateful_sets, &self.queue);
+        self.context.informers.claims.queue_on_list(&self.context.informers.stateful_sets, &self.queue);
         let keys = self.queue.clone();
         self.context.informers.stateful_sets.on_change(move |delta| keys.add(Key::of(delta.object().as_ref())));
         let controller = Arc::clone(self);

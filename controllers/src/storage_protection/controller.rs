@@ -1,7 +1,7 @@
 //! Watches the protected objects and their users, and adds or removes finalizers. The roles allow updates, but no patches.
 
 use super::plan::{self, Step, class_of_volume, classes_of_claim};
-use crate::objects::{ignore_gone_or_changed, name};
+use crate::objects::{ignore_gone_or_changed, is_terminating, name};
 use crate::{Context, Informers};
 use api_client::lists;
 use api_client::worker::{self, Next};
@@ -44,6 +44,7 @@ pub(super) fn follow_claims(informers: &Informers) -> Queue<Key> {
         let names = volumes.filter_map(|volume| plan::claim_of(pod, volume));
         names.filter_map(|name| claims.index().existing_key(namespace, &name)).for_each(|key| keys.add(key));
     });
+    informers.pods.queue_matching_on_list(&informers.claims, &queue, |claim| is_terminating(&claim.metadata));
     queue
 }
 

@@ -36,12 +36,14 @@ pub(super) fn start(context: &Context) {
         keys.add(account);
     });
     let (keys, informers) = (queue.clone(), Arc::clone(&context.informers));
-    context.on_new_root_ca(move || {
+    let queue_all = move || {
         for secret in informers.token_secrets.index().list() {
             let Some(account) = account_name(&secret) else { continue };
             keys.add(Key::new(secret.metadata.namespace.clone().unwrap_or_default(), account));
         }
-    });
+    };
+    context.informers.service_accounts.on_list(queue_all.clone());
+    context.on_new_root_ca(queue_all);
     worker::start(&queue, WORKERS, &context.supervisor, move |key| {
         let controller = Arc::clone(&controller);
         async move { controller.reconcile(&key).await.map(|()| Next::Wait) }

@@ -133,9 +133,7 @@ impl<K: Cached> Watch<K> {
             params.continue_token = page.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
                 let version = page.resource_version.and_then(|version| version.parse().ok());
-                self.shared.delete_missing(&listed);
-                self.shared.advance(Some(version.unwrap_or(0)));
-                self.shared.listed_for.send_replace(term_number);
+                self.shared.end_list(&listed, Some(version.unwrap_or(0)), term_number);
                 return Ok(version);
             }
         }
@@ -176,14 +174,12 @@ impl<K: Cached> Watch<K> {
                     version
                 }
                 Ok(WatchEvent::Bookmark(bookmark)) => {
+                    let version = bookmark.metadata.resource_version.parse().ok();
                     if bookmark.metadata.annotations.contains_key(INITIAL_EVENTS_END)
                         && let Some(listed) = listed.take()
                     {
-                        self.shared.delete_missing(&listed);
-                        self.shared.listed_for.send_replace(term_number);
-                    }
-                    let version = bookmark.metadata.resource_version.parse().ok();
-                    if listed.is_none() {
+                        self.shared.end_list(&listed, version, term_number);
+                    } else if listed.is_none() {
                         self.shared.advance(version);
                     }
                     version
