@@ -178,6 +178,7 @@ impl Controller {
         // Also without a write, because a pod or rule that is left out does not change the ConfigMap.
         self.set_warning(&policy, has_too_many_pods.then_some(TOO_MANY_PODS).or(warning));
         // Changes of pods move addresses only to earlier parts, so they stay isolated between these writes.
+        // A longer selector or an outdated `old` can move some to a later part. These are not isolated until it is written.
         for ((part, old), name) in std::iter::once(&wanted).chain(&further).zip(&old).zip(&names) {
             if old.as_ref() != Some(part) {
                 self.write(&key, name, part).await?;
