@@ -13,6 +13,7 @@ use kube::{Api, Client};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Parts of the store's messages for a write that exceeds a size limit. Only the message distinguishes them from its timeouts.
 const SIZE_ERRORS: [&str; 3] = ["request is too large", "message larger than max", "database space exceeded"];
@@ -20,6 +21,8 @@ const SIZE_ERRORS: [&str; 3] = ["request is too large", "message larger than max
 /// and the next one lists the pods again.
 const RETRIES_MAX: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Time after the first error in which retries begin. Each attempt can take minutes, because the client also repeats timeouts.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Binds a pod to a node (`POST pods/NAME/binding`). Also succeeds if an earlier request has bound it to this node.
 ///
@@ -49,14 +52,19 @@ async fn is_bound(client: &Client, pod: &PodInfo, node: &str) -> bool {
     })
 }
 
-/// Repeats a request while its outcome is unknown, up to [`RETRIES_MAX`] times. If such a write counted as failed, the next pod
-/// could get the same resources before the watch shows that they are taken.
+/// Repeats a request while its outcome is unknown, within [`RETRIES_MAX`] and [`RETRY_TIME_MAX`]. If such a write counted as failed,
+/// the next pod could get the same resources before the watch shows that they are taken.
 pub(crate) async fn retry_while_unknown<T, F: Future<Output = Result<T, kube::Error>>>(
     mut request: impl FnMut() -> F,
 ) -> Result<T, kube::Error> {
+    let mut first_error = None;
     for _ in 0..RETRIES_MAX {
         match request().await {
-            Err(error) if is_outcome_unknown(&error) => {}
+            Err(error) if is_outcome_unknown(&error) => {
+                if first_error.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME_MAX {
+                    return Err(error);
+                }
+            }
             outcome => return outcome,
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -64,10 +72,13 @@ pub(crate) async fn retry_while_unknown<T, F: Future<Output = Result<T, kube::Er
     request().await
 }
 
-/// Lasting rejections with the status 500 do not count, because their retries would occupy the slots of other pods.
+/// True if a write may have taken effect despite this error. Lasting rejections with a 5xx status must not count, because their
+/// retries would occupy the slots of other pods.
 fn is_outcome_unknown(error: &kube::Error) -> bool {
     match error {
-        // A failed admission webhook has this reason. Errors of the store have none.
+        // A webhook that denies a request chooses the code and the reason.
+        kube::Error::Api(status) if status.message.starts_with("admission webhook ") => false,
+        // A failed call of a webhook has the reason `InternalError`. Errors of the store have none.
         kube::Error::Api(status) if status.code == 500 => {
             status.reason != "InternalError" && !SIZE_ERRORS.into_iter().any(|text| status.message.contains(text))
         }
@@ -234,6 +245,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_request_that_fails_slowly_is_repeated_only_once() {
+        let mut requests = 0;
+        let outcome = retry_while_unknown(|| {
+            requests += 1;
+            async {
+                tokio::time::advance(Duration::from_secs(60)).await;
+                Err::<(), _>(kube::Error::Service("timeout".into()))
+            }
+        });
+        assert!(outcome.await.is_err());
+        assert_eq!(requests, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_rejected_binding_is_not_repeated() {
         let of_webhook = json!({"status": "Failure", "code": 500, "reason": "InternalError"}).to_string();
         for response in [
@@ -241,9 +266,11 @@ mod tests {
             Ok(failure(500, "etcdserver: request is too large")),
             Ok(failure(500, "etcdserver: mvcc: database space exceeded")),
             Ok(http::Response::builder().status(500).body(Body::from(of_webhook.into_bytes())).unwrap()),
+            Ok(failure(500, r#"admission webhook "w" denied the request: failed to decode"#)),
+            Ok(failure(502, r#"admission webhook "w" denied the request without explanation"#)),
             Err(NotLeading.into()),
         ] {
-            let start = tokio::time::Instant::now();
+            let start = Instant::now();
             assert!(!is_bound_after(vec![response], "p").await);
             assert_eq!(start.elapsed(), Duration::ZERO);
         }
