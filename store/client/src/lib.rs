@@ -58,8 +58,8 @@ pub trait Store: Send + Sync + 'static {
         version::OLDEST
     }
 
-    /// True if the member in this process has had no leader for longer than an election takes. Its watches stay open, but get no
-    /// events. False for remote stores, which end their watches instead.
+    /// True if this client has reached no member with a leader for longer than an election takes, so that watches get no events.
+    /// Always false for a client that does not monitor its members.
     fn has_lost_leader(&self) -> bool {
         false
     }

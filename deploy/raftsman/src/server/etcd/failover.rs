@@ -12,6 +12,7 @@ use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
 use store_client::{Error, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,6 +26,8 @@ pub(super) struct Failover {
     members: Vec<Member>,
     /// The index of the member in use. The token ends its requests and watches when it is replaced.
     current: Mutex<(usize, CancellationToken)>,
+    /// Set from a failed probe of the member in use until any member passes one.
+    failing_since: Mutex<Option<Instant>>,
 }
 
 /// The connections to a member.
@@ -52,7 +55,7 @@ impl Failover {
             let _context = urgent.enter();
             members.push(Member { url: url.clone(), general, urgent: RemoteStore::new(&options)? });
         }
-        Ok(Self { members, current: Mutex::default() })
+        Ok(Self { members, current: Mutex::default(), failing_since: Mutex::default() })
     }
 
     /// Probes the member in use until the future is dropped.
@@ -62,7 +65,9 @@ impl Failover {
             let index = self.current.lock().0;
             if let Err(error) = self.probe(index).await {
                 tracing::warn!(url = self.members[index].url, %error, "a member of etcd has failed; trying all members");
+                *self.failing_since.lock() = Some(Instant::now());
                 self.choose().await;
+                *self.failing_since.lock() = None;
             }
         }
     }
@@ -122,6 +127,10 @@ macro_rules! forward {
                 let watch = replaced.run_until_cancelled(member.watch(request)).await.unwrap_or(Err(Error::TIMEOUT))?;
                 let progress = watch.progress_requester();
                 Ok(WatchHandle::new(watch.take_until(replaced.cancelled_owned()), move || progress()))
+            }
+
+            fn has_lost_leader(&self) -> bool {
+                self.failing_since.lock().is_some_and(|since| since.elapsed() >= PROBE_TIMEOUT)
             }
         }
     };
@@ -196,5 +205,41 @@ mod tests {
         let read = tokio::time::timeout(Duration::from_secs(60), store.range(cluster_key()));
         let (_connection, read) = tokio::join!(freeze, read);
         assert!(read.expect("the handshake has a time limit").is_err());
+    }
+
+    #[tokio::test]
+    async fn the_leader_counts_as_lost_while_no_member_serves_reads() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let listen_client_urls = vec!["http://127.0.0.1:0".to_owned()];
+        let config = store::Config { listen_client_urls, ..store::Config::single(folder.path()) };
+        let member = store::start(config, &supervisor).await.unwrap();
+        // Reads get no response until this proxy forwards them.
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let urls = [format!("http://{}", proxy.local_addr().unwrap())];
+        let store = Failover::new(&urls, None, &Handle::current()).unwrap();
+        let mut follow = Box::pin(store.follow());
+        tokio::time::pause();
+        for (duration, is_lost) in [(PROBE_TIMEOUT + 2 * PROBE_INTERVAL, false), (PROBE_TIMEOUT, true)] {
+            tokio::time::timeout(duration, &mut follow).await.unwrap_err();
+            assert_eq!(store.has_lost_leader(), is_lost);
+        }
+        tokio::time::resume();
+
+        let forward = async {
+            while let Ok((mut client, _)) = proxy.accept().await {
+                let mut server = tokio::net::TcpStream::connect(member.client_addresses()[0]).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+            }
+        };
+        let found = async {
+            while store.has_lost_leader() {
+                tokio::time::timeout(PROBE_INTERVAL, &mut follow).await.unwrap_err();
+            }
+        };
+        tokio::select! {
+            () = forward => panic!("the proxy has failed"),
+            found = tokio::time::timeout(Duration::from_secs(60), found) => found.expect("the loss ends"),
+        }
+        member.shut_down().await;
     }
 }
