@@ -161,9 +161,9 @@ pub struct Tls {
     pub outgoing_identity: Option<(PathBuf, PathBuf)>,
     /// Revocation lists for incoming connections, in PEM or DER.
     pub crl_file: Option<PathBuf>,
-    /// Unless empty, the certificate of an incoming connection must have one of these common names.
+    /// Unless empty, the certificate of the other side must have one of these common names.
     pub allowed_common_names: Vec<String>,
-    /// Unless empty, the certificate of an incoming connection must be valid for one of these hosts.
+    /// Unless empty, the certificate of the other side must be valid for one of these hosts.
     pub allowed_hostnames: Vec<String>,
 }
 

@@ -397,6 +397,34 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_called_member_needs_one_of_the_allowed_names() {
+        let ([root, issuer, leaf], key) = chain();
+        let [identity, authority] = [[leaf.pem(), issuer.pem(), key.serialize_pem()].concat(), root.pem()].map(|pem| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, pem).unwrap();
+            file
+        });
+        let (cert_file, trusted_ca_file) = (identity.path().to_owned(), authority.path().to_owned());
+        let files = Tls { key_file: cert_file.clone(), cert_file, trusted_ca_file, ..Tls::default() };
+        let acceptor = TlsAcceptor::from(ServerTls::new(&files).unwrap().current());
+        let common_name = |name: &str| Tls { allowed_common_names: vec![name.to_owned()], ..files.clone() };
+        let hostname = |name: &str| Tls { allowed_hostnames: vec![name.to_owned()], ..files.clone() };
+        for (caller, host, want) in [
+            (common_name("leaf"), "localhost", true),
+            (common_name("leaf"), "other", false),
+            (common_name("other"), "localhost", false),
+            (hostname("127.0.0.1"), "localhost", true),
+            (hostname("other"), "localhost", false),
+        ] {
+            let (near, far) = tokio::io::duplex(64 * 1024);
+            let connector = TlsConnector::from(ClientTls::new(&caller).current().unwrap());
+            let (connected, _accepted) =
+                tokio::join!(connector.connect(host.try_into().unwrap(), near), acceptor.accept(far));
+            assert_eq!(connected.is_ok(), want, "{host}, {caller:?}");
+        }
+    }
+
     fn revocation_list(serial: u64) -> rcgen::CertificateRevocationList {
         let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
         let [this_update, next_update] = [2020, 2021].map(|year| rcgen::date_time_ymd(year, 1, 1));

@@ -3,11 +3,12 @@
 use parking_lot::Mutex;
 use std::sync::Arc;
 use store_client::RemoteTls;
-use tokio_rustls::rustls::ClientConfig;
-use tokio_rustls::rustls::client::danger::ServerCertVerifier;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{Material, pem, provider, unusable};
+use super::{Material, Restrictions, pem, provider, unusable};
 use crate::config::Tls;
 use crate::error::StartError;
 
@@ -23,7 +24,7 @@ impl ClientTls {
     pub(crate) fn new(files: &Tls) -> Self {
         let (cert_file, key_file) =
             files.outgoing_identity.clone().unwrap_or_else(|| (files.cert_file.clone(), files.key_file.clone()));
-        let files = Tls { cert_file, key_file, trusted_ca_file: files.trusted_ca_file.clone(), ..Tls::default() };
+        let files = Tls { cert_file, key_file, ..files.clone() };
         Self {
             identity: Mutex::new(load_identity(&files).ok()),
             verifier: Mutex::new(load_verifier(&files).ok()),
@@ -73,5 +74,51 @@ fn load_identity(files: &Tls) -> Result<Arc<SingleCertAndKey>, StartError> {
 
 fn load_verifier(files: &Tls) -> Result<Arc<dyn ServerCertVerifier>, StartError> {
     let trust = RemoteTls { trusted_ca_pem: pem(&files.trusted_ca_file, "CERTIFICATE")?, identity_pem: None };
-    trust.verifier().map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))
+    let chain = trust.verifier().map_err(|error| unusable(&files.trusted_ca_file, &error.to_string()))?;
+    // As in etcd, revocation lists apply only to incoming connections.
+    Ok(Arc::new(Verifier { chain, restrictions: Restrictions::new(files, None)? }))
+}
+
+/// Verifies the chain of the called member, and then checks the allowed names.
+#[derive(Debug)]
+struct Verifier {
+    chain: Arc<dyn ServerCertVerifier>,
+    restrictions: Restrictions,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = self.chain.verify_server_cert(leaf, intermediates, name, ocsp_response, now)?;
+        self.restrictions.check(leaf, intermediates)?;
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
 }

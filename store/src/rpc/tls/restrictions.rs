@@ -1,4 +1,4 @@
-//! Checks of a client's certificate besides its signature: revocation and allowed names.
+//! Checks of the other side's certificate besides its signature: revocation and allowed names.
 
 use std::collections::HashSet;
 use tokio_rustls::rustls::client::verify_server_name;
