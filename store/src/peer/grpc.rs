@@ -1,6 +1,8 @@
 //! Calls between members over gRPC. Heartbeats and votes, entries, snapshots, and forwarded requests of clients have separate
 //! connections, so that a large message delays none of the other kinds.
 
+mod moved;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -16,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
+use self::moved::KnownUrls;
 use super::proto::Envelope;
 use super::{CallError, MESSAGE_BYTES_MAX, Method, Target, Transport};
 use crate::config::Tls;
@@ -46,6 +49,7 @@ struct Connection {
 pub(crate) struct GrpcTransport {
     identity: Identity,
     tls: Option<Arc<ClientTls>>,
+    known_urls: Arc<KnownUrls>,
     /// Runs the connections, also those that are made while a client's request is handled.
     runtime: Handle,
     connections: Mutex<HashMap<(u64, Lane), Connection>>,
@@ -56,7 +60,15 @@ impl GrpcTransport {
     /// The connections run on the runtime that this is called in.
     pub(crate) fn new(identity: Identity, tls: Option<Tls>) -> Self {
         let tls = tls.map(|files| Arc::new(ClientTls::new(&files)));
-        Self { identity, tls, runtime: Handle::current(), connections: Mutex::default(), tasks: Mutex::default() }
+        let known_urls = Arc::new(KnownUrls::new(identity));
+        Self {
+            identity,
+            tls,
+            known_urls,
+            runtime: Handle::current(),
+            connections: Mutex::default(),
+            tasks: Mutex::default(),
+        }
     }
 
     /// Connects in a task, because that can take longer than a heartbeat may wait.
@@ -72,7 +84,8 @@ impl GrpcTransport {
         let attempt = attempt.shared();
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        let task = tasks.spawn_on(run_connection(target.urls.clone(), self.tls.clone(), outcome), &self.runtime);
+        let run = run_connection(target.clone(), Arc::clone(&self.known_urls), self.tls.clone(), outcome);
+        let task = tasks.spawn_on(run, &self.runtime);
         connections.insert((target.id, lane), Connection { urls: target.urls.clone(), attempt: attempt.clone(), task });
         attempt
     }
@@ -97,10 +110,12 @@ impl GrpcTransport {
 
 /// Connects to the first URL that works, reports the outcome, and runs the connection to its end.
 async fn run_connection(
-    urls: Vec<String>,
+    target: Target,
+    known_urls: Arc<KnownUrls>,
     tls: Option<Arc<ClientTls>>,
     outcome: oneshot::Sender<Result<MemberClient, CallError>>,
 ) {
+    let urls = known_urls.choose(target, tls.as_deref()).await;
     let mut failure = "no URL is known".to_owned();
     // Sending the outcome fails if the connection is no longer needed.
     for url in &urls {

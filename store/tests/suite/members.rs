@@ -293,6 +293,40 @@ async fn one_member_goes_on_alone_when_the_quorum_is_lost() {
     assert_ne!((new.cluster_id, new.member_id), (old.cluster_id, old.member_id));
 }
 
+/// Uses sockets, because the network of [`Cluster`] ignores URLs.
+#[tokio::test]
+async fn two_voters_serve_after_mistyped_peer_urls_and_until_a_member_has_moved() {
+    let directory = tempfile::tempdir().unwrap();
+    let [first, second, closed, moved] = [(); 4].map(|()| format!("http://127.0.0.1:{}", free_port()));
+    let start = async |name: &str, url: &str| {
+        let config = store::Config {
+            name: name.to_owned(),
+            initial_cluster: vec![("a".to_owned(), first.clone()), ("b".to_owned(), second.clone())],
+            listen_peer_urls: vec![url.to_owned()],
+            listen_client_urls: vec!["http://127.0.0.1:0".to_owned()],
+            ..single(&directory.path().join(name))
+        };
+        store::start(config, &daemon::Supervisor::new()).await.unwrap()
+    };
+    let write = async |member: &store::Member| {
+        eventually("a write succeeds", || async { member.client().put(put("key", "value")).await.ok() }).await;
+    };
+    let (staying, moving) = tokio::join!(start("a", &first), start("b", &second));
+    write(&staying).await;
+    let id = moving.status().identity.member_id;
+    let client_url = format!("http://{}", moving.client_addresses()[0]);
+    for url in [&closed, &client_url, &moved] {
+        eventually("the URL is updated", || async { staying.members().update(id, vec![url.clone()]).await.ok() }).await;
+        write(&staying).await;
+        write(&moving).await;
+    }
+    moving.shut_down().await;
+    let moving = start("b", &moved).await;
+    write(&staying).await;
+    write(&moving).await;
+    tokio::join!(staying.shut_down(), moving.shut_down());
+}
+
 /// The steps that ARCHITECTURE.md gives for this case.
 #[tokio::test]
 async fn two_voters_recover_from_a_mistyped_peer_url_with_a_reset() {
