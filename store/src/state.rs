@@ -70,6 +70,7 @@ pub(crate) struct Suspension {
     /// Number of the damaged database.
     generation: u64,
     mark: Mark,
+    is_failure_reported: bool,
 }
 
 /// State of the file `DAMAGED`.
@@ -137,8 +138,11 @@ impl State {
                  restore a backup, or delete the mark and restart to use the database as it is"
             );
         }
-        let suspended =
-            damage_mark.map(|_| Suspension { generation: backend.generation().number(), mark: Mark::Claimed });
+        let suspended = damage_mark.map(|_| Suspension {
+            generation: backend.generation().number(),
+            mark: Mark::Claimed,
+            is_failure_reported: false,
+        });
         let recovered = backend.generation().recover()?;
         let mut mvcc = recovered.mvcc;
         mvcc.set_load_previous(false);
@@ -191,7 +195,8 @@ impl State {
         let generation = self.generation().number();
         self.suspended.send_if_modified(|suspension| {
             let is_new = suspension.is_none();
-            *suspension = suspension.or(Some(Suspension { generation, mark: Mark::NotRequested }));
+            *suspension =
+                suspension.or(Some(Suspension { generation, mark: Mark::NotRequested, is_failure_reported: false }));
             is_new
         })
     }
@@ -209,15 +214,18 @@ impl State {
         is_claimed.then_some(current)
     }
 
-    /// Records that the caller of [`Self::claim_damage_mark`] has failed to mark `damaged`.
-    pub(crate) fn release_damage_mark(&self, damaged: &Generation) {
+    /// Records that the caller of [`Self::claim_damage_mark`] has failed to mark `damaged`. Returns true for the first failure.
+    pub(crate) fn release_damage_mark(&self, damaged: &Generation) -> bool {
+        let mut is_first = false;
         self.suspended.send_if_modified(|suspension| match suspension {
             Some(suspension) if suspension.generation == damaged.number() => {
                 suspension.mark = Mark::Failed;
+                is_first = !std::mem::replace(&mut suspension.is_failure_reported, true);
                 true
             }
             _ => false,
         });
+        is_first
     }
 
     /// True from [`Self::release_damage_mark`] until the next attempt.

@@ -155,3 +155,12 @@ async fn metrics_are_served_while_a_write_holds_the_index() {
     assert!(!text.contains("etcd_debugging_mvcc_current_revision"), "{text}");
     member.shut_down().await;
 }
+
+#[test]
+fn only_the_first_failed_write_of_the_mark_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let state = open(directory.path());
+    state.suspend();
+    let fail = || state.release_damage_mark(&state.claim_damage_mark().unwrap());
+    assert_eq!([fail(), fail(), fail()], [true, false, false]);
+}

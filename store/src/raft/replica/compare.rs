@@ -113,9 +113,10 @@ impl Replica {
         let state = Arc::clone(&self.state);
         // Not awaited: the disk may hang, and a leader must transfer its leadership now.
         drop(crate::blocking::run(move || {
-            if let Err(error) = damaged.mark_damaged() {
-                tracing::error!(%error, "failed to mark the database as damaged; retrying");
-                state.release_damage_mark(&damaged);
+            if let Err(error) = damaged.mark_damaged()
+                && state.release_damage_mark(&damaged)
+            {
+                tracing::error!(%error, "failed to mark the database as damaged; retrying without further messages");
             }
         }));
     }
