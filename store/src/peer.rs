@@ -60,7 +60,7 @@ pub enum Method {
     ChangeMembers = 12,
     /// Hash of a part of the database, which the leader compares with its own.
     Compare = 20,
-    /// Request of a member with a full disk or a damaged database, to find out which of the others are healthy.
+    /// Request of a member with a full disk, to find out which of the others are healthy.
     Space = 21,
 }
 

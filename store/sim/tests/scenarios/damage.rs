@@ -84,6 +84,19 @@ async fn a_suspended_member_passes_on_the_entries_that_the_intact_one_needs_to_l
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_suspended_member_passes_on_its_entries_to_one_that_is_short_of_space() {
+    let (cluster, leading, damaged) = start_three(16).await;
+    let full = (leading + 2) % 3;
+    wait_for_version(&cluster, version::NEWEST).await;
+    full_disk::set_full(&cluster, &[full], true).await;
+    put(&cluster, leading, "newest").await.unwrap();
+    cluster.running(damaged).unwrap().member.suspend();
+    cluster.crash(leading);
+    wait_for_service(&cluster, full).await;
+    assert_eq!(get(&cluster, full).await, Some(Bytes::from_static(b"newest")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_suspended_leader_expires_no_lease_and_changes_no_member() {
     let (cluster, leading, other) = start_three(16).await;
     wait_for_version(&cluster, version::NEWEST).await;

@@ -6,13 +6,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::Replica;
 
-/// Election timeouts in which a healthy voter may try to be elected before a suspended member campaigns.
+/// Election timeouts in which an intact voter may try to be elected before a suspended member campaigns.
 const TIMEOUTS_BEFORE_CAMPAIGN: u32 = 5;
 
 impl Replica {
     /// False while this member is paused or suspended: a leader must write its log, and its state determines what clients get.
     /// Also false until the bootstrap is done: a restored member is a voter from its first start, and a candidate votes for itself.
-    /// [`Self::help_healthy_voter_to_lead`] makes the only exception.
+    /// [`Self::help_intact_voter_to_lead`] makes the only exception.
     pub(crate) fn may_campaign(&self) -> bool {
         self.bootstrap.is_done() && !self.is_paused() && !self.state.is_suspended()
     }
@@ -35,7 +35,7 @@ impl Replica {
             self.update_elections();
             let round = async {
                 tokio::time::sleep(self.leadership.election_timeout()).await;
-                self.help_healthy_voter_to_lead(&mut timeouts_without_leader).await;
+                self.help_intact_voter_to_lead(&mut timeouts_without_leader).await;
                 // Last, because it changes the suspension, which cancels the round.
                 if self.state.has_damage_mark_failed() {
                     self.mark_damaged();
@@ -51,15 +51,15 @@ impl Replica {
         }
     }
 
-    /// Transfers the leadership of this suspended member, and campaigns if the healthy voters fail to elect a leader.
+    /// Transfers the leadership of this suspended member, and campaigns if the intact voters fail to elect a leader.
     ///
-    /// If the healthy voters lack the newest entries, Raft requires this member to reject them as candidates. Its log is intact, so
+    /// If the intact voters lack the newest entries, Raft requires this member to reject them as candidates. Its log is intact, so
     /// it becomes the leader, replicates these entries, and then transfers the leadership.
-    async fn help_healthy_voter_to_lead(&self, timeouts_without_leader: &mut u32) {
+    async fn help_intact_voter_to_lead(&self, timeouts_without_leader: &mut u32) {
         if self.leadership.established_term().is_some() {
             self.transfer_leadership().await;
         }
-        let is_blocked = self.leadership.leader_id().is_none() && self.has_healthy_voter().await;
+        let is_blocked = self.leadership.leader_id().is_none() && self.has_intact_voter(|_| true).await == Some(true);
         *timeouts_without_leader = if is_blocked { timeouts_without_leader.saturating_add(1) } else { 0 };
         if *timeouts_without_leader > TIMEOUTS_BEFORE_CAMPAIGN && self.bootstrap.is_done() && !self.is_paused() {
             // An error means that consensus has ended, and its own task reports why.

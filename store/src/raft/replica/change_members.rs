@@ -113,7 +113,12 @@ impl Replica {
     async fn change_members_here(&self, change: &MemberChange, deadline: Instant) -> Result<Changed, Error> {
         let _one_at_a_time = timeout_at(deadline, self.changing_members.lock()).await.map_err(|_| Error::TIMEOUT)?;
         let begun = Instant::now();
-        if self.may_change_members() && self.are_suspended(&self.successors(change)).await {
+        let is_successor = |voter: u64| match change {
+            MemberChange::Lead { id } => *id == voter,
+            MemberChange::Remove { id } => *id == self.identity.member_id,
+            _ => false,
+        };
+        if self.may_change_members() && self.has_intact_voter(is_successor).await == Some(false) {
             return Err(Error::UNHEALTHY);
         }
         loop {
@@ -152,19 +157,6 @@ impl Replica {
     /// database.
     fn may_change_members(&self) -> bool {
         self.leadership.is_leader() && !self.state.is_suspended()
-    }
-
-    /// The voters of which one must lead instead of this member after a change. Empty if this one remains the leader.
-    fn successors(&self, change: &MemberChange) -> Vec<Target> {
-        let own = self.identity.member_id;
-        let is_successor = |voter: u64| match change {
-            MemberChange::Lead { id } => *id == voter,
-            MemberChange::Remove { id } => *id == own,
-            _ => false,
-        };
-        let mut members = self.members();
-        members.retain(|(id, _, is_learner)| *id != own && !is_learner && is_successor(*id));
-        members.into_iter().map(|(id, node, _)| Target { id, urls: node.peer_urls }).collect()
     }
 
     /// Proposes the second entry of a change of the voters, if the first one is committed.

@@ -63,16 +63,19 @@ impl Replica {
         .await
     }
 
-    /// True if some of these members respond, and all that do are suspended.
-    pub(super) async fn are_suspended(&self, members: &[Target]) -> bool {
+    /// Asks the other voters whose ids match `filter` if any has an intact database. `None` if none of them responds.
+    pub(super) async fn has_intact_voter(&self, filter: impl Fn(u64) -> bool) -> Option<bool> {
+        let mut voters = self.members();
+        voters.retain(|(id, _, is_learner)| *id != self.identity.member_id && !is_learner && filter(*id));
+        let voters: Vec<_> = voters.into_iter().map(|(id, node, _)| Target { id, urls: node.peer_urls }).collect();
         let question = codec::encode(&Question::IsSuspended);
         let mut calls = Vec::new();
-        for member in members {
-            calls.push(self.transport.call(member, Method::Compare, question.clone(), SUSPENSION_TIMEOUT));
+        for voter in &voters {
+            calls.push(self.transport.call(voter, Method::Compare, question.clone(), SUSPENSION_TIMEOUT));
         }
         let replies = join_all(calls).await;
         let findings: Vec<Finding> = replies.iter().flatten().filter_map(|reply| codec::decode(reply).ok()).collect();
-        !findings.is_empty() && findings.iter().all(|finding| *finding == Finding::Damaged)
+        (!findings.is_empty()).then(|| findings.iter().any(|finding| *finding != Finding::Damaged))
     }
 
     /// Handles the leader's request for a comparison.

@@ -89,13 +89,6 @@ impl Replica {
         Ok(codec::encode(&self.space_report()))
     }
 
-    /// True if a voter responds that has enough space and an intact database.
-    pub(super) async fn has_healthy_voter(&self) -> bool {
-        let reports = self.space_reports().await;
-        let is_healthy = |id: u64| reports.get(&id).is_some_and(|report| report.is_healthy);
-        self.members().into_iter().any(|(id, _, is_learner)| !is_learner && is_healthy(id))
-    }
-
     fn set_checks_left(&self, checks: u32) {
         let was_paused = self.pause.checks_left.swap(checks, Ordering::SeqCst) > 0;
         let is_paused = checks > 0;
