@@ -240,3 +240,35 @@ async fn an_invalid_change_fails_also_if_it_has_to_wait_for_a_leader() {
         tokio::join!(call(&running, members.remove(1234)), call(&running, members.promote(voter)), quorum);
     assert_eq!((removed, promoted), (Err(Error::MEMBER_NOT_FOUND), Err(Error::MEMBER_NOT_LEARNER)));
 }
+
+/// The heartbeats that confirm reads must not keep the third member from campaigning.
+#[tokio::test(start_paused = true)]
+async fn writes_resume_despite_reads_if_the_successor_of_the_leader_has_crashed() {
+    for (size, reader) in [(3, 0), (3, 2), (5, 0), (5, 2)] {
+        let cluster = new_cluster(size, 16);
+        for member in 0..size {
+            cluster.start(member).await.unwrap();
+        }
+        let old = leader(&cluster).await;
+        wait_for_version(&cluster, version::NEWEST).await;
+        let successor = id(&cluster, (old + 1) % size);
+        cluster.crash((old + 1) % size);
+        let read = async {
+            loop {
+                get(&cluster, (old + reader) % size).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let write = async {
+            let running = cluster.running(old).unwrap();
+            let moved = call(&running, running.member.members().lead(successor)).await;
+            assert_eq!(moved, Err(Error::LEADER_TRANSFER_TIMEOUT));
+            put(&cluster, old, "after").await
+        };
+        tokio::select! {
+            biased;
+            () = read => {}
+            written = write => assert!(written.is_ok(), "{size} members, reader {reader}: {written:?}"),
+        }
+    }
+}
