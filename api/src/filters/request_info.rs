@@ -244,9 +244,10 @@ impl RequestInfo {
         self.text(self.version)
     }
 
-    /// True if the path names a Namespace, not an object in it.
+    /// True if the path names a Namespace, not an object in it. A resource `namespaces` of another group does not count: the
+    /// RoleBindings of a namespace would give access to the cluster-scoped object with its name (CVE-2019-11247).
     pub fn is_namespace_itself(&self) -> bool {
-        self.namespace == self.name
+        self.group.is_empty() && self.namespace == self.name
     }
 
     /// The namespace; for a Namespace, its own name. Empty for cluster-scoped objects and for all namespaces.

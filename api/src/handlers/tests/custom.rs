@@ -300,6 +300,24 @@ async fn a_definition_can_neither_serve_nor_delete_built_in_objects() {
     server.get("/apis/rbac.authorization.k8s.io/v1/clusterroles/admin").await.expect(200);
 }
 
+#[tokio::test]
+async fn a_request_that_is_authorized_in_a_namespace_reaches_no_cluster_scoped_object() {
+    let server = Server::start().await;
+    let mut namespaces = definition("example.com", "namespaces");
+    namespaces["spec"]["scope"] = "Cluster".into();
+    server.define(&namespaces).await;
+    let all = "/apis/example.com/v1/namespaces";
+    server.post(all, &hat("default", json!({}))).await.expect(201);
+    // The RoleBindings of the namespace `default` apply to this path.
+    let one = format!("{all}/default");
+    server.get(&one).await.expect(404);
+    server.get(&format!("{one}/status")).await.expect(404);
+    server.patch(&one, "merge-patch", &json!({"spec": {"size": 1}})).await.expect(404);
+    server.delete(&one).await.expect(404);
+    assert_eq!(server.get(all).await.expect(200)["items"][0]["spec"], json!({}));
+    server.get("/api/v1/namespaces/default").await.expect(200);
+}
+
 // proves: AG-18
 #[tokio::test]
 async fn another_server_serves_an_established_definition_at_once() {
