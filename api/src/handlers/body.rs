@@ -68,7 +68,7 @@ impl Call<'_> {
         if self.cx.info.subresource() == "scale" { Arc::clone(Schema::built_in()) } else { self.kind.schema() }
     }
 
-    /// Decodes an object of kind `expected`, which is also assumed if the object names none.
+    /// Decodes an object of kind `expected`, which is also assumed if a built-in object names none.
     async fn decode(
         &self,
         input: Input,

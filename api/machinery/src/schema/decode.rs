@@ -51,7 +51,7 @@ pub struct Body {
     pub memory_bytes: usize,
 }
 
-/// Decodes a body that must be an object of this kind. It may omit `kind` and `apiVersion`.
+/// Decodes a body that must be an object of this kind. Only built-in kinds may omit `kind` and `apiVersion`.
 pub fn decode_body(
     schema: &Schema,
     format: Format,
@@ -64,6 +64,9 @@ pub fn decode_body(
         return Err(Status::bad_request(not_an_object(&decoded.value, expected, body)));
     }
     check_type_meta(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
+    if schema.structure().is_some() && meta::kind(&decoded.value).is_empty() {
+        return Err(undecodable(&DecodeError::Kind(missing_kind(&String::from_utf8_lossy(body))), expected, body));
+    }
     let order = |problems: Vec<String>| match format {
         Format::Json => codec::in_document_order(body, problems),
         Format::Yaml => problems,
@@ -190,7 +193,11 @@ impl Mismatch {
     }
 }
 
-/// Fills in or compares `kind` and `apiVersion`.
+fn missing_kind(body: &str) -> String {
+    format!("Object 'Kind' is missing in '{body}'")
+}
+
+/// Compares `kind` and `apiVersion`. For built-in kinds it fills in absent ones.
 fn check_kind<'s>(
     schema: &'s Schema,
     object: &mut Value,
@@ -198,11 +205,14 @@ fn check_kind<'s>(
 ) -> Result<Option<&'s Definition>, Mismatch> {
     let expected_version = expected.api_version();
     let kind = match meta::kind(object) {
+        "" if schema.structure().is_some() => {
+            return Err(Mismatch { named: None, why: missing_kind(&object.to_string()) });
+        }
         "" => expected.kind.clone(),
         kind => kind.to_string(),
     };
     let api_version = match meta::api_version(object) {
-        "" => expected_version.clone(),
+        "" if schema.structure().is_none() => expected_version.clone(),
         // kube-apiserver accepts this version for evictions, although it no longer serves it. The fields are the same.
         "policy/v1beta1" if expected.group == "policy" && expected.kind == "Eviction" => expected_version.clone(),
         api_version => api_version.to_string(),

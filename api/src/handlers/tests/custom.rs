@@ -38,7 +38,17 @@ fn definition(group: &str, plural: &str) -> Value {
 }
 
 fn hat(name: &str, spec: Value) -> Value {
-    json!({"metadata": {"name": name}, "spec": spec})
+    hat_for(HATS, name, spec)
+}
+
+/// A hat with the group and version of a path.
+fn hat_for(path: &str, name: &str, spec: Value) -> Value {
+    let (api_version, _) = path.trim_start_matches("/apis/").split_once("/namespaces").unwrap();
+    json!({"apiVersion": api_version, "kind": "Hat", "metadata": {"name": name}, "spec": spec})
+}
+
+fn held_hat(finalizers: &[&str]) -> Value {
+    json!({"apiVersion": "example.com/v1", "kind": "Hat", "metadata": {"name": "a", "finalizers": finalizers}})
 }
 
 fn reason<'a>(definition: &'a Value, condition: &str) -> &'a Value {
@@ -84,7 +94,11 @@ async fn the_server_owns_the_status_of_a_definition() {
 #[tokio::test]
 async fn status_and_scale_change_only_their_part() {
     let server = Server::with_hats().await;
-    let sized = |size: i64| json!({"metadata": {"name": "a"}, "spec": {"size": size}, "status": {"size": size}});
+    let sized = |size: i64| {
+        let mut hat = hat("a", json!({"size": size}));
+        hat["status"] = json!({"size": size});
+        hat
+    };
     let state = |hat: Value| json!([hat["spec"]["size"], hat["status"]["size"], hat["metadata"]["generation"]]);
     assert_eq!(state(server.post(HATS, &sized(0)).await.expect(201)), json!([0, null, 1]));
     assert_eq!(
@@ -92,7 +106,8 @@ async fn status_and_scale_change_only_their_part() {
         json!([0, 2, 1])
     );
     assert_eq!(state(server.patch(HAT, "merge-patch", &sized(3)).await.expect(200)), json!([3, 2, 2]));
-    let scale = server.put(&format!("{HAT}/scale"), &hat("a", json!({"replicas": 4}))).await.expect(200);
+    let scale = json!({"metadata": {"name": "a"}, "spec": {"replicas": 4}});
+    let scale = server.put(&format!("{HAT}/scale"), &scale).await.expect(200);
     assert_eq!(scale["status"]["replicas"], 2);
     assert_eq!(state(server.get(HAT).await.expect(200)), json!([4, 2, 3]));
     server.patch(HAT, "merge-patch", &sized(-1)).await.expect(422);
@@ -213,8 +228,7 @@ async fn a_patch_of_the_scale_must_set_replicas_if_the_object_has_none() {
 async fn unknown_fields_that_are_kept_have_owners() {
     let server = Server::with_hats().await;
     let apply = async |manager: &str, open: Value| {
-        let mut config = hat("a", json!({"open": open}));
-        api_machinery::meta::set_gvk(&mut config, "example.com/v1", "Hat");
+        let config = hat("a", json!({"open": open}));
         let headers = [("content-type", "application/apply-patch+yaml")];
         server.send(Method::PATCH, &format!("{HAT}?fieldManager={manager}"), &headers, config.to_string()).await
     };
@@ -270,7 +284,7 @@ async fn a_deleted_definition_waits_for_its_objects_and_then_releases_its_names(
     assert_eq!(reason(&server.get(&caps).await.json(), "NamesAccepted"), "ListKindConflict");
     server.get("/apis/example.com/v1/caps").await.expect(404);
 
-    server.post(HATS, &json!({"metadata": {"name": "a", "finalizers": ["hold.example.com"]}})).await.expect(201);
+    server.post(HATS, &held_hat(&["hold.example.com"])).await.expect(201);
     server.post(HATS, &hat("b", json!({}))).await.expect(201);
     server.delete(DEFINITION).await.expect(200);
     server.post(HATS, &hat("c", json!({}))).await.expect(403);
@@ -365,13 +379,12 @@ async fn a_dry_run_returns_the_defaults_of_a_read() {
 #[tokio::test]
 async fn new_finalizers_without_a_path_get_a_warning() {
     let server = Server::with_hats().await;
-    let held = |names: &[&str]| json!({"metadata": {"name": "a", "finalizers": names}});
     let warning = |start: &str| {
         format!("metadata.finalizers: {start} to avoid accidental conflicts with other finalizer writers")
     };
-    let created = server.post(HATS, &held(&["a.io", "a.io/b", "orphan"])).await;
+    let created = server.post(HATS, &held_hat(&["a.io", "a.io/b", "orphan"])).await;
     assert_eq!(created.warnings, [warning(r#""a.io": prefer a domain-qualified finalizer name including a path (/)"#)]);
-    let updated = server.patch(HAT, "merge-patch", &held(&["a.io", "c"])).await;
+    let updated = server.patch(HAT, "merge-patch", &held_hat(&["a.io", "c"])).await;
     assert_eq!(updated.warnings, [warning(r#""c": prefer a domain-qualified finalizer name"#)]);
 }
 
@@ -389,6 +402,24 @@ async fn new_unrecognized_formats_get_a_warning() {
         let reply = server.redefine(&path, json!({"type": "array", "items": {"type": of, "format": format}})).await;
         let wanted = Vec::from_iter(is_reported.then(|| format!("unrecognized format {format:?}")));
         assert_eq!((reply.code, reply.warnings), (200, wanted), "{field}");
+    }
+}
+
+#[tokio::test]
+async fn an_object_needs_its_kind_and_version() {
+    let server = Server::with_hats().await;
+    let created = server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for (field, wanted) in [
+        ("kind", "the object provided is unrecognized (must be of type Hat): Object 'Kind' is missing in '{"),
+        ("apiVersion", "the API version in the data () does not match the expected API version (example.com/v1)"),
+    ] {
+        let mut object = created.clone();
+        object.as_object_mut().unwrap().remove(field);
+        for reply in [server.put(HAT, &object).await, server.post(HATS, &object).await] {
+            let status = reply.expect(400);
+            assert!(status["message"].as_str().unwrap().starts_with(wanted), "{status}");
+        }
+        server.patch(HAT, "merge-patch", &json!({field: null})).await.expect(422);
     }
 }
 

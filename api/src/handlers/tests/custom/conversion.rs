@@ -50,7 +50,7 @@ async fn objects_are_converted_by_a_webhook_and_selected_in_the_requested_versio
     let mut events = Events::open(&server, &format!("{red}&watch=1"), "*/*").await;
     server.post(HATS, &hat("a", json!({"color": "blue"}))).await.expect(201);
     assert!(webhook.take().is_empty());
-    server.post(HATS_V2, &hat("b", json!({"colour": "red"}))).await.expect(201);
+    server.post(HATS_V2, &hat_for(HATS_V2, "b", json!({"colour": "red"}))).await.expect(201);
     assert_eq!(server.get(&format!("{HATS}/b")).await.expect(200)["spec"], json!({"color": "red"}));
     events.expect("ADDED", "b").await;
     for (color, event) in [("red", "ADDED"), ("green", "DELETED")] {
@@ -183,12 +183,12 @@ async fn a_long_response_of_a_conversion_waits_for_a_turn_and_counts_as_memory()
     let server = Server::with_converted_hats(&webhook).await;
     server.post(HATS, &hat("b", json!({"color": "red"}))).await.expect(201);
     after_a_turn(&server, server.get(HATS_V2)).await.expect(200);
-    after_a_turn(&server, server.post(HATS_V2, &hat("c", json!({"colour": "red"})))).await.expect(201);
+    after_a_turn(&server, server.post(HATS_V2, &hat_for(HATS_V2, "c", json!({"colour": "red"})))).await.expect(201);
 
     // Short responses and watches do not wait.
     let mut turn = Box::pin(tokio::task::unconstrained(server.handlers.registry().wait_for_turn(&server.user)));
     assert!(futures::poll!(&mut turn).is_pending());
-    server.post(HATS_V2, &hat("short", json!({"colour": "red"}))).await.expect(201);
+    server.post(HATS_V2, &hat_for(HATS_V2, "short", json!({"colour": "red"}))).await.expect(201);
     server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
     let mut events = Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await;
     events.expect("ADDED", "a").await;
@@ -244,7 +244,7 @@ async fn a_mutation_in_another_version_is_pruned_only_by_the_storage_version() {
             server.post(&format!("{ADMISSION}/mutatingadmissionpolicies"), &later).await.expect(201);
             let binding = json!({"metadata": {"name": "z"}, "spec": {"policyName": "z"}});
             server.post(&format!("{ADMISSION}/mutatingadmissionpolicybindings"), &binding).await.expect(201);
-            server.post(path, &hat("a", sent.clone())).await.expect(201);
+            server.post(path, &hat_for(path, "a", sent.clone())).await.expect(201);
             assert_eq!(server.get(HAT).await.expect(200)["spec"], wanted, "{version} {mutation}");
         }
     }

@@ -71,7 +71,8 @@ async fn expect_slow_lane(server: &Server, method: Method, path: &str) {
     let stored = server.get(HAT).await.expect(200);
     let metadata = if method == Method::POST { json!({"name": "b"}) } else { stored["metadata"].clone() };
     let send = async |size: i64| {
-        let object = json!({"metadata": metadata, "spec": {"size": size}, "status": {"size": size}});
+        let object = json!({"apiVersion": "example.com/v1", "kind": "Hat", "metadata": metadata,
+            "spec": {"size": size}, "status": {"size": size}});
         let headers = [("content-type", "application/json")];
         server.send(method.clone(), &format!("{path}?dryRun=All"), &headers, object.to_string()).await
     };
@@ -152,7 +153,7 @@ async fn defaults_in_a_dropped_part_cannot_hide_other_defaults_from_rules() {
 async fn an_object_that_cannot_be_marked_does_not_delay_the_deletion_in_other_namespaces() {
     const OTHERS: &str = "/apis/example.com/v1/namespaces/kube-public/hats";
     let server = Server::with_hats().await;
-    server.post(HATS, &json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}})).await.expect(201);
+    server.post(HATS, &held_hat(&["example.com/a"])).await.expect(201);
     // Grows the object until a `deletionTimestamp` no longer fits.
     let mut bytes = 0_usize;
     for bit in (5..21).rev() {
@@ -166,7 +167,7 @@ async fn an_object_that_cannot_be_marked_does_not_delay_the_deletion_in_other_na
         server.post(HATS, &hat(&format!("h{number}"), json!({}))).await.expect(201);
     }
     for number in 0..100 {
-        server.post(OTHERS, &hat(&format!("h{number}"), json!({}))).await.expect(201);
+        server.post(OTHERS, &hat_for(OTHERS, &format!("h{number}"), json!({}))).await.expect(201);
     }
     server.delete(DEFINITION).await.expect(200);
     server.sync_definitions().await;
