@@ -137,8 +137,12 @@ impl Strategy for Custom {
         lifecycle::bump_generation_if(is_changed, new, old);
     }
 
-    fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
+    fn prepare_for_status_update(&self, cx: &Cx<'_>, new: &mut Value, old: &Value) {
         keep_all_but_status(new, old);
+        // kube-apiserver accepts an applied `status: null` while the object has no status.
+        if cx.manager.has_applied && new["status"].is_null() && old.get("status").is_none() {
+            remove(new, "status");
+        }
         let sent = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
         keep(&mut new["metadata"], &sent, "managedFields");
     }

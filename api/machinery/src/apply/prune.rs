@@ -30,7 +30,9 @@ impl Kind<'_> {
         self.remove(&mut pruned, &removed);
         let mut removed = all;
         removed.subtract(&self.all_fields(&pruned));
-        self.remove(merged, &removed.intersection(&last));
+        // A null would be invalid in a custom object.
+        let keeps_empty = self.schema.structure().is_some();
+        remove(self.schema, self.root(), merged, &removed.intersection(&last), keeps_empty);
     }
 
     fn all_fields(&self, object: &Value) -> FieldSet {
@@ -39,16 +41,16 @@ impl Kind<'_> {
 
     /// Removes the fields of a set. Lists and maps that become empty turn into null, which decoding removes.
     fn remove(&self, object: &mut Value, fields: &FieldSet) {
-        remove(self.schema, self.root(), object, fields);
+        remove(self.schema, self.root(), object, fields, false);
     }
 }
 
-fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
+fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet, keeps_empty: bool) {
     // Returns false if the value at this step is removed.
     let keep = |step: Step, value: &mut Value| match set.get(&step) {
         Some(node) if node.contained => false,
         Some(node) => {
-            remove(schema, fields::below(schema, of, &step), value, &node.below);
+            remove(schema, fields::below(schema, of, &step), value, &node.below, keeps_empty);
             true
         }
         None => true,
@@ -73,7 +75,7 @@ fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
         Value::Array(items) => items.is_empty(),
         _ => false,
     };
-    if is_empty {
+    if is_empty && !keeps_empty {
         *value = Value::Null;
     }
 }

@@ -22,7 +22,7 @@ use crate::value::type_of;
 pub enum Reader {
     /// `encoding/json`: for bodies and the results of JSON patches and merge patches.
     Json,
-    /// `FromUnstructured`: for the results of strategic merge patches. Its errors name no field. It accepts whole
+    /// `FromUnstructured`: for the results of strategic merge patches and applies. Its errors name no field. It accepts whole
     /// numbers written as fractions and truncates numbers that are too large.
     Converter,
 }
@@ -37,7 +37,7 @@ impl Definition {
     /// [`Self::conform`] with the behaviour of another decoder.
     pub fn conform_as(&self, schema: &Schema, value: &mut Value, reader: Reader) -> Result<Vec<String>, String> {
         if let Some(structure) = schema.structure().filter(|_| value.is_object()) {
-            return structure.prune(value);
+            return structure.prune_as(value, reader);
         }
         let mut walk = Walk { schema, unknown: Vec::new(), reader };
         let Some(fields) = value.as_object_mut() else {

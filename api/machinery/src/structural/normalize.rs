@@ -3,7 +3,7 @@
 use super::{At, Node, OBJECT_META, RESOURCE_FIELDS};
 use crate::codec::{DECODED_BYTES_MAX, PROBLEMS_MAX};
 use crate::field::Error;
-use crate::schema::Schema;
+use crate::schema::{Reader, Schema};
 use crate::value::encoded_bytes;
 use serde_json::Value;
 
@@ -22,12 +22,24 @@ impl Node {
     /// # Errors
     /// The metadata of the resource or of an embedded one has a wrong type.
     pub fn prune(&self, value: &mut Value) -> Result<Vec<String>, String> {
+        self.prune_as(value, Reader::Json)
+    }
+
+    /// As [`Self::prune`]. [`Reader::Converter`] keeps the nulls of fields with a type, so that the validation rejects them.
+    pub(crate) fn prune_as(&self, value: &mut Value, reader: Reader) -> Result<Vec<String>, String> {
         let mut unknown = Vec::new();
-        self.prune_at(&At::Root, value, false, &mut unknown).map(|()| unknown)
+        self.prune_at(&At::Root, value, false, reader, &mut unknown).map(|()| unknown)
     }
 
     /// `keeps` is true for the items of a list that keeps unknown fields.
-    fn prune_at(&self, at: &At<'_>, value: &mut Value, keeps: bool, unknown: &mut Vec<String>) -> Result<(), String> {
+    fn prune_at(
+        &self,
+        at: &At<'_>,
+        value: &mut Value,
+        keeps: bool,
+        reader: Reader,
+        unknown: &mut Vec<String>,
+    ) -> Result<(), String> {
         let keeps = keeps || self.keeps_unknown_fields;
         match value {
             Value::Object(fields) => {
@@ -44,9 +56,11 @@ impl Node {
                             }
                         },
                         Some(node) if value.is_null() && !node.is_nullable && node.default.is_none() => {
-                            removed.push(name.clone())
+                            if reader == Reader::Json || node.type_name.is_empty() {
+                                removed.push(name.clone());
+                            }
                         }
-                        Some(node) => node.prune_at(&here, value, false, unknown)?,
+                        Some(node) => node.prune_at(&here, value, false, reader, unknown)?,
                         None if keeps => convert_whole_floats(value),
                         None => {
                             if unknown.len() < PROBLEMS_MAX {
@@ -62,7 +76,7 @@ impl Node {
                 let none = Self::default();
                 let node = self.items.as_deref().unwrap_or(&none);
                 for (index, item) in items.iter_mut().enumerate() {
-                    node.prune_at(&At::Index(at, index), item, keeps, unknown)?;
+                    node.prune_at(&At::Index(at, index), item, keeps, reader, unknown)?;
                 }
             }
             _ => convert_whole_floats(value),

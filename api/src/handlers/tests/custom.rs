@@ -152,6 +152,33 @@ async fn an_applied_whole_float_does_not_conflict_with_the_stored_integer() {
 }
 
 #[tokio::test]
+async fn an_applied_null_is_validated() {
+    let server = Server::with_hats().await;
+    let fields = json!({"plain": {"type": "string"}, "nullable": {"type": "string", "nullable": true},
+        "size": {"type": "integer", "default": 1}, "any": {"x-kubernetes-preserve-unknown-fields": true}});
+    let path = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/inner";
+    server.redefine(path, json!({"type": "object", "properties": fields})).await.expect(200);
+    let invalid = hat("a", json!({"inner": {"plain": null}}));
+    let mut valid = hat("a", json!({"inner": {"nullable": null, "size": null, "any": null}}));
+    valid["status"] = Value::Null;
+    for code in [201, 200] {
+        let status = server.apply(HAT, "fieldManager=one", &invalid).await.expect(422);
+        assert_eq!(status["details"]["causes"][0]["field"], "spec.inner.plain");
+        let applied = server.apply(HAT, "fieldManager=one", &valid).await.expect(code);
+        assert_eq!(applied["spec"]["inner"], json!({"nullable": null, "size": 1}));
+    }
+    let applied = server.apply(&format!("{HAT}/status"), "fieldManager=one", &valid).await.expect(200);
+    assert_eq!(applied.get("status"), None);
+}
+
+#[tokio::test]
+async fn a_map_that_an_apply_empties_is_kept() {
+    let server = Server::with_hats().await;
+    server.apply(HAT, "fieldManager=one", &hat("a", json!({"size": 1}))).await.expect(201);
+    assert_eq!(server.apply(HAT, "fieldManager=one", &hat("a", json!({}))).await.expect(200)["spec"], json!({}));
+}
+
+#[tokio::test]
 async fn whole_floats_in_unknown_fields_are_stored_as_integers() {
     let server = Server::with_hats().await;
     let created = server.post(HATS, &hat("a", json!({"open": {"a": 1.0, "b": [{"c": 2.0}, 0.5]}}))).await.expect(201);
