@@ -65,7 +65,8 @@ impl Strategy for DaemonSet {
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         update_with_status(new, old);
         let changed = has_changed(new, old, &["spec", "template"]);
-        let template = template_generation(old) + i64::from(changed);
+        // The creator chooses the first value. As in kube-apiserver, the validation rejects one that has wrapped.
+        let template = template_generation(old).wrapping_add(i64::from(changed));
         meta::set_annotation(new, TEMPLATE_GENERATION, &template.to_string());
     }
 

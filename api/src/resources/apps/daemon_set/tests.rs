@@ -98,3 +98,11 @@ fn an_update_of_the_status_keeps_the_template_generation() {
     assert_eq!(template_generation_of(&new), "1");
     assert_eq!(new["spec"], old["spec"]);
 }
+
+#[test]
+fn a_template_generation_that_overflows_is_invalid() {
+    let mut old = created(&DaemonSet, daemon_set(json!({})));
+    meta::set_annotation(&mut old, TEMPLATE_GENERATION, &i64::MAX.to_string());
+    let new = updated(&DaemonSet, merged(&old, &json!({"spec": {"template": {"spec": {"hostNetwork": true}}}})), &old);
+    assert!(DaemonSet.validate_update(&new, &old).aggregate().unwrap().starts_with("spec.templateGeneration"));
+}
