@@ -30,27 +30,26 @@ impl Kind<'_> {
         self.remove(&mut pruned, &removed);
         let mut removed = all;
         removed.subtract(&self.all_fields(&pruned));
-        // A null would be invalid in a custom object.
-        let keeps_empty = self.schema.structure().is_some();
-        remove(self.schema, self.root(), merged, &removed.intersection(&last), keeps_empty);
+        self.remove(merged, &removed.intersection(&last));
     }
 
     fn all_fields(&self, object: &Value) -> FieldSet {
         super::compare::all_fields(self.schema, self.root(), object).with_named_parents()
     }
 
-    /// Removes the fields of a set. Lists and maps that become empty turn into null, which decoding removes.
+    /// Removes the fields of a set. Lists and maps that become empty turn into null, which decoding removes. In a custom object
+    /// they stay empty, because a null would be invalid.
     fn remove(&self, object: &mut Value, fields: &FieldSet) {
-        remove(self.schema, self.root(), object, fields, false);
+        remove(self.schema, self.root(), object, fields);
     }
 }
 
-fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet, keeps_empty: bool) {
+fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
     // Returns false if the value at this step is removed.
     let keep = |step: Step, value: &mut Value| match set.get(&step) {
         Some(node) if node.contained => false,
         Some(node) => {
-            remove(schema, fields::below(schema, of, &step), value, &node.below, keeps_empty);
+            remove(schema, fields::below(schema, of, &step), value, &node.below);
             true
         }
         None => true,
@@ -75,7 +74,7 @@ fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet, keep
         Value::Array(items) => items.is_empty(),
         _ => false,
     };
-    if is_empty && !keeps_empty {
+    if is_empty && schema.structure().is_none() {
         *value = Value::Null;
     }
 }

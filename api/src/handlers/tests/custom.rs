@@ -179,6 +179,16 @@ async fn a_map_that_an_apply_empties_is_kept() {
 }
 
 #[tokio::test]
+async fn a_list_that_an_apply_empties_is_removed() {
+    let server = Server::with_hats().await;
+    let list = json!({"type": "array", "items": {"type": "string"}, "minItems": 1, "x-kubernetes-list-type": "set"});
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/inner", list).await.expect(200);
+    server.apply(HAT, "fieldManager=one", &hat("a", json!({"size": 1, "inner": ["a"]}))).await.expect(201);
+    let applied = server.apply(HAT, "fieldManager=one", &hat("a", json!({"size": 1, "inner": null}))).await.expect(200);
+    assert_eq!(applied["spec"], json!({"size": 1}));
+}
+
+#[tokio::test]
 async fn whole_floats_in_unknown_fields_are_stored_as_integers() {
     let server = Server::with_hats().await;
     let created = server.post(HATS, &hat("a", json!({"open": {"a": 1.0, "b": [{"c": 2.0}, 0.5]}}))).await.expect(201);
