@@ -162,7 +162,8 @@ impl Transport for GrpcTransport {
 
     async fn is_refused(&self, target: &Target, limit: Duration) -> bool {
         let all = async {
-            for url in &target.urls {
+            let former = self.known_urls.former(target);
+            for url in target.urls.iter().chain(&former) {
                 if !refuses(url).await {
                     return false;
                 }

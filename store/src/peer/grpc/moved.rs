@@ -29,6 +29,11 @@ impl KnownUrls {
         Self { caller, by_member: Mutex::default() }
     }
 
+    /// The URLs at which the member may still listen. Empty if they are those of `target`.
+    pub(super) fn former(&self, target: &Target) -> Vec<String> {
+        self.by_member.lock().get(&target.id).filter(|urls| **urls != target.urls).cloned().unwrap_or_default()
+    }
+
     /// The URLs for a new connection: those of `target`, unless the member responds only at its former ones.
     pub(super) async fn choose(&self, target: Target, tls: Option<&ClientTls>) -> Vec<String> {
         let former = self.by_member.lock().entry(target.id).or_insert_with(|| target.urls.clone()).clone();

@@ -247,3 +247,17 @@ async fn a_member_with_tls_does_not_call_others_without_it() {
     assert!(matches!(outcome, Err(CallError::NotConnected(_))), "{outcome:?}");
     supervisor.shut_down();
 }
+
+#[tokio::test]
+async fn a_member_that_listens_at_its_former_url_does_not_count_as_ended() {
+    let former = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // Bound, so that no other test can listen on this port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let [before, after] = [former.local_addr(), closed.local_addr()]
+        .map(|address| Target { id: 2, urls: vec![format!("http://{}", address.unwrap())] });
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
+    assert!(transport.is_refused(&after, TIMEOUT).await);
+    transport.known_urls.choose(before, None).await;
+    assert!(!transport.is_refused(&after, TIMEOUT).await);
+}
