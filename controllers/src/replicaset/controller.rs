@@ -117,7 +117,7 @@ impl<K: Kind> Controller<K> {
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let is_current = self.pods.are_seen(&key);
         // Also for a deleted set: its writes are remembered until they are seen.
-        let retry = (!is_current).then_some(STALE_RETRY);
+        let mut retry = (!is_current).then_some(STALE_RETRY);
         let Some(object) = self.informer.index().get(&key) else {
             return Ok(retry.map_or(Next::Wait, Next::After));
         };
@@ -130,6 +130,7 @@ impl<K: Kind> Controller<K> {
         if is_current && !is_terminating(&set.metadata) {
             match plan::plan(&set, &pods, || self.related(&set, &pods), now) {
                 Action::Nothing => {}
+                Action::Delay(delay) => retry = Some(delay),
                 Action::Create(count) => {
                     let build = |_| from_template(owner, set.spec.template.clone().unwrap_or_default());
                     outcome = self.pods.create(owner, &key, count, build).await;

@@ -1,7 +1,7 @@
 //! Decides which pods to create or delete for a ReplicaSet, and computes its status. Pure.
 
 use super::rank;
-use crate::objects::{is_active, is_available, is_finished, is_terminating, ready_condition};
+use crate::objects::{created, is_active, is_available, is_finished, is_terminating, phase, ready_condition};
 use crate::pods::BURST_PODS_MAX;
 use api_client::events::condition_message;
 use jiff::Timestamp;
@@ -16,12 +16,20 @@ const UNBATCHED_PODS_MAX: u32 = 200;
 /// Delay of a reconciliation for each further pod, and its limit.
 const BATCH_DELAY_PER_POD: Duration = Duration::from_micros(50);
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
+/// A failed pod counts as recent for this time after its creation.
+const RECENT_FAILURE: Duration = Duration::from_secs(600);
+/// Recent failures that cause no delay, in addition to one per replica.
+const FAILURES_WITHOUT_DELAY: usize = 10;
+/// Time between the creation of the last failed pod and that of further pods.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(30);
 
 /// Action that brings the number of pods to the requested one.
 #[derive(Clone, Debug)]
 pub enum Action {
     Nothing,
     Create(usize),
+    /// Pods are missing, but many have failed recently.
+    Delay(Duration),
     Delete(Vec<Arc<Pod>>),
 }
 
@@ -30,7 +38,8 @@ pub fn plan(set: &ReplicaSet, pods: &[Arc<Pod>], related: impl FnOnce() -> Vec<A
     let mut active: Vec<Arc<Pod>> = pods.iter().filter(|pod| is_active(pod)).cloned().collect();
     let wanted = usize::try_from(replicas(set)).unwrap_or(0);
     if active.len() < wanted {
-        return Action::Create((wanted - active.len()).min(BURST_PODS_MAX));
+        let count = (wanted - active.len()).min(BURST_PODS_MAX);
+        return replacement_delay(pods, wanted, now).map_or(Action::Create(count), Action::Delay);
     }
     if active.len() == wanted {
         return Action::Nothing;
@@ -78,6 +87,17 @@ pub fn batch_delay(pods: i32) -> Duration {
 /// Requested number of replicas (default: 1).
 pub fn replicas(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
+}
+
+/// The remaining wait if pods keep failing, for example because their node rejects them. kube-controller-manager is slowed only by
+/// its limit of requests per second, which these controllers do not have.
+fn replacement_delay(pods: &[Arc<Pod>], wanted: usize, now: Timestamp) -> Option<Duration> {
+    let failed = pods.iter().filter(|pod| phase(pod) == "Failed");
+    // Pods from the future do not count, so a clock that was set back causes no long wait.
+    let ages = failed.filter_map(|pod| Duration::try_from(now.duration_since(created(&pod.metadata))).ok());
+    let recent: Vec<Duration> = ages.filter(|age| *age < RECENT_FAILURE).collect();
+    let left = REPLACEMENT_DELAY.saturating_sub(*recent.iter().min()?);
+    (recent.len() > wanted + FAILURES_WITHOUT_DELAY && !left.is_zero()).then_some(left)
 }
 
 fn conditions(set: &ReplicaSet, failure: Option<(&str, String)>, now: Timestamp) -> Option<Vec<ReplicaSetCondition>> {

@@ -58,6 +58,7 @@ fn ready(object: &mut Value, since: &str) {
 
 fn describe(action: &Action) -> String {
     match action {
+        Action::Delay(delay) => format!("delay {delay:?}"),
         Action::Nothing => "nothing".into(),
         Action::Create(count) => format!("create {count}"),
         Action::Delete(pods) => {
@@ -150,4 +151,20 @@ fn restarts_of_sidecars_decide_between_otherwise_equal_pods() {
 fn a_long_failure_is_truncated_in_the_condition() {
     let status = plan::status(&Default::default(), &[], Some(("FailedCreate", "x".repeat(30_000))), now());
     assert_eq!(status.conditions.unwrap()[0].message.as_ref().unwrap().len(), 4096);
+}
+
+#[test]
+fn only_many_recent_failures_delay_new_pods() {
+    for (replicas, failed, time, expected) in [
+        (1, 11, "2026-01-01T00:00:10Z", "create 1"),
+        (1, 12, "2026-01-01T00:00:10Z", "delay 20s"),
+        (2, 12, "2026-01-01T00:00:10Z", "create 2"),
+        (1, 12, "2026-01-01T00:00:30Z", "create 1"),
+        (1, 12, "2025-01-01T00:00:00Z", "create 1"),
+    ] {
+        let mut old = Arc::unwrap_or_clone(pod("old Failed"));
+        old.metadata.creation_timestamp = serde_json::from_value(json!("2025-12-31T23:00:00Z")).unwrap();
+        let pods = [vec![pod("p Failed"); failed], vec![Arc::new(old); 20]].concat();
+        assert_eq!(describe(&plan::plan(&set(replicas), &pods, Vec::new, time.parse().unwrap())), expected);
+    }
 }

@@ -268,3 +268,19 @@ async fn a_replica_set_with_a_rejected_pod_is_queued_when_another_becomes_availa
     assert!(controller.reconcile(key()).await.is_err());
     assert!(testing::has_delayed_key(&controller.queue).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_keep_failing_are_replaced_after_a_delay() {
+    let server = Server::with([(SET, set("s", 1))]);
+    let context = testing::context(&server.client());
+    context.informers.replica_sets.apply(testing::typed(set("s", 1)));
+    for number in 0..20 {
+        let mut failed = pod(&format!("p{number}"), Some("s"), 1);
+        failed["status"]["phase"] = json!("Failed");
+        failed["metadata"]["creationTimestamp"] = json!(jiff::Timestamp::now());
+        show(&context.informers.pods, failed);
+    }
+    let next = Controller::<ReplicaSet>::new(&context).reconcile(key()).await.unwrap();
+    assert_eq!(created(&server), 0);
+    assert!(matches!(next, Next::After(_)), "{next:?}");
+}
