@@ -76,7 +76,15 @@ fn schema(folder: &Path) -> Result<()> {
 }
 
 fn cargo(arguments: &[&str]) -> Result<()> {
-    let status = Command::new("cargo").args(arguments).status().context("failed to run cargo")?;
+    let mut command = Command::new("cargo");
+    // `cargo run` has set these for this program. The build script of ring depends on them, so the next build without them would
+    // compile ring and most of the workspace again.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
+    let status = command.args(arguments).status().context("failed to run cargo")?;
     if !status.success() {
         bail!("`cargo {}` failed", arguments.join(" "));
     }
