@@ -164,7 +164,8 @@ fn only_many_recent_failures_delay_new_pods() {
     ] {
         let mut old = Arc::unwrap_or_clone(pod("old Failed"));
         old.metadata.creation_timestamp = serde_json::from_value(json!("2025-12-31T23:00:00Z")).unwrap();
-        let pods = [vec![pod("p Failed"); failed], vec![Arc::new(old); 20]].concat();
+        let old = Arc::new(old);
+        let pods = [vec![pod("p Failed"); failed], vec![old; 20]].concat();
         assert_eq!(describe(&plan::plan(&set(replicas), &pods, Vec::new, time.parse().unwrap())), expected);
     }
 }
