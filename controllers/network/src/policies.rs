@@ -154,9 +154,15 @@ impl Controller {
         let resolved = tokio::task::spawn_blocking(resolve).await;
         let (mut wanted, is_cut) = resolved.map_err(|error| kube::Error::Service(error.into()))?;
         let text_bytes = serde_json::to_vec(&wanted).map_err(kube::Error::SerdeError)?.len();
-        let old: Vec<_> =
-            names.iter().map(|name| self.stored(name).and_then(|part| Policy::read(&part).ok())).collect();
         let has_too_many_pods = text_bytes > overflow::TEXT_BYTES_MAX;
+        let is_split = has_too_many_pods || names[1..].iter().any(|name| self.stored(name).is_some());
+        let names = if is_split { &names[..] } else { &names[..1] };
+        let mut old = Vec::new();
+        for name in names {
+            // With outdated parts from the informer, a write could remove an address that no other part has.
+            let part = if is_split { self.api.get_opt(name).await?.map(Arc::new) } else { self.stored(name) };
+            old.push(part.and_then(|part| Policy::read(&part).ok()));
+        }
         let mut further = Vec::new();
         if has_too_many_pods {
             further = overflow::split(&mut wanted, &old).map_err(kube::Error::SerdeError)?;
@@ -177,9 +183,12 @@ impl Controller {
         }
         // Also without a write, because a pod or rule that is left out does not change the ConfigMap.
         self.set_warning(&policy, has_too_many_pods.then_some(TOO_MANY_PODS).or(warning));
-        // Changes of pods move addresses only to earlier parts, so they stay isolated between these writes.
-        // A longer selector or an outdated `old` can move some to a later part. These are not isolated until it is written.
-        for ((part, old), name) in std::iter::once(&wanted).chain(&further).zip(&old).zip(&names) {
+        let mut parts: Vec<_> = std::iter::once(&wanted).chain(&further).zip(&old).zip(names).collect();
+        // If possible, the first part does not wait for writes that can fail: it has the selector that stops new pods.
+        if is_split && old[0].as_ref().is_some_and(|old| overflow::moves_addresses(old, &wanted, &further)) {
+            parts.rotate_left(1);
+        }
+        for ((part, old), name) in parts {
             if old.as_ref() != Some(part) {
                 self.write(&key, name, part).await?;
             }

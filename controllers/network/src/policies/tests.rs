@@ -1,4 +1,5 @@
 mod events;
+mod moves;
 
 use super::plan::{Cluster, may_depend_on};
 use super::{Controller, NAMESPACE_BYTES_MAX, config_map_name};
@@ -335,8 +336,9 @@ async fn write_config_map(controller: &Arc<Controller>, server: &Server, key: Ke
     controller.policies.apply(from_value(policy).unwrap());
     // This server does not create objects by a patch.
     let path = format!("/api/v1/namespaces/default/configmaps/{}", config_map_name(&key));
-    server.put(&path, json!({"metadata": {}}));
-    for part in [1, 2].map(|number| format!("{path}-{number}")).iter().filter(|part| server.get(part).is_none()) {
+    for part in
+        ["", "-1", "-2"].map(|suffix| format!("{path}{suffix}")).iter().filter(|part| server.get(part).is_none())
+    {
         server.put(part, json!({"metadata": {}}));
     }
     Arc::clone(controller).reconcile(key).await.unwrap();
@@ -418,8 +420,12 @@ async fn addresses_that_do_not_fit_are_isolated_by_further_config_maps() {
     assert_eq!(reconcile().await, "");
 
     controller.pods.delete(&Key::new("a", "p0"));
-    assert_eq!(reconcile().await, "PATCH PATCH DELETE");
+    assert_eq!(reconcile().await, "PATCH");
     assert_eq!(count(&observe()), 45_000);
+
+    controller.pods.delete(&Key::new("a", "p9"));
+    assert_eq!(reconcile().await, "PATCH DELETE");
+    assert_eq!(count(&observe()), 40_000);
 
     controller.resolved.delete(&Key::new(NAMESPACE, format!("{}-2", config_map_name(&key))));
     controller.policies.delete(&key);

@@ -5,6 +5,7 @@ use api_client::isolation::{DATA_KEY, Enforcement, LABEL, NotEnforced, SandboxAd
 use api_client::{Informer, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::{Value, json};
+use std::net::IpAddr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -196,4 +197,50 @@ fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
     resolve("2", json!({"node": ["10.42.0.2"]}));
     until(check);
     lab.assert_blocked("b", "10.42.0.2:8080");
+}
+
+#[test]
+fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
+    let Some(lab) = Lab::new("split") else { return };
+    let resolved = Informer::<ConfigMap>::detached();
+    let (_sender, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
+    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
+    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
+    let _is_current = lab.block_on(firewall::start(&resolved, node, sandboxes, sender, recorder, &lab.supervisor));
+    let check = |namespace: &str, address: IpAddr| {
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": namespace}})).unwrap();
+        enforcement.borrow().check(&pod, &[address])
+    };
+    let mut version = 0;
+    let mut write = |name: &str, addresses: &[String]| {
+        version += 1;
+        // A later change in another namespace shows when the kernel has the rules.
+        let marker = IpAddr::from([10, 44, 0, version]);
+        for (key, name, addresses) in [("shop/p", name, json!(addresses)), ("marker/m", "m", json!([marker]))] {
+            let selector = (name != "further").then(|| json!({}));
+            let text =
+                json!({"selector": selector, "pods": {"node": addresses}, "ingress": [], "egress": []}).to_string();
+            let metadata = json!({"name": name, "resourceVersion": version.to_string(), "annotations": {LABEL: key}});
+            resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
+        }
+        until(|| check("marker", marker));
+    };
+    let mut all = vec!["10.42.0.2".to_owned(), "fd42::2".to_owned()];
+    all.extend((2..5000).map(|host| format!("fd43::{host:x}")));
+    let (moved, others) = all.split_at(2);
+    for (name, addresses, may_start) in [
+        ("first", &all[..], true),
+        ("further", moved, true),
+        ("first", others, false),
+        ("first", &all[..], true),
+        ("further", &[], true),
+    ] {
+        write(name, addresses);
+        for (from, to) in [("b", "10.42.0.2:8080"), ("b", "[fd42::2]:8080"), ("a", "10.42.0.3:8080")] {
+            lab.assert_blocked(from, to);
+        }
+        assert_eq!(check("shop", [10, 42, 0, 2].into()).is_ok(), may_start);
+    }
+    write("first", others);
+    assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3");
 }

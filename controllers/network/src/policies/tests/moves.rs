@@ -1,0 +1,72 @@
+//! Tests of the states between the writes of a split policy. Nodes see each of them, and keep it if the next write fails.
+
+use super::{add_full_node, controller, write_config_map};
+use crate::policies::Controller;
+use api_client::Key;
+use api_client::isolation::{NAMESPACE, Policy};
+use api_client::testing::Server;
+use serde_json::{Value, from_value, json};
+use std::collections::{BTreeMap, HashSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+/// The addresses of each ConfigMap, by path.
+type Parts = BTreeMap<String, Vec<IpAddr>>;
+
+fn parts(server: &Server) -> Parts {
+    let read = |object: Value| Policy::read(&from_value(object).unwrap()).unwrap_or_default();
+    let objects = server.objects().into_iter();
+    objects.map(|(path, object)| (path, read(object).pods.into_values().flatten().collect())).collect()
+}
+
+fn isolated(parts: &Parts) -> HashSet<IpAddr> {
+    parts.values().flatten().copied().collect()
+}
+
+fn update_informer(controller: &Controller, server: &Server) {
+    for (_, mut object) in server.objects().into_iter().filter(|(_, object)| object["data"].is_object()) {
+        object["metadata"]["namespace"] = json!(NAMESPACE);
+        controller.resolved.apply(from_value(object).unwrap());
+    }
+}
+
+/// Reconciles a policy that selects all pods with this number of `values`. Checks that no write interrupts the isolation of an
+/// address. Returns the number of isolated addresses.
+async fn reconcile(controller: &Arc<Controller>, server: &Server, values: usize) -> usize {
+    let selector = json!({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": vec!["value"; values]}]});
+    let spec = json!({"podSelector": selector, "policyTypes": ["Ingress"]});
+    let mut state = parts(server);
+    write_config_map(controller, server, Key::new("a", "p"), spec).await;
+    let mut last = parts(server);
+    let kept = &isolated(&state) & &isolated(&last);
+    for write in server.writes() {
+        let (_, path) = write.split_once(' ').unwrap();
+        state.insert(path.to_owned(), last.remove(path).unwrap_or_default());
+        assert_eq!(kept.difference(&isolated(&state)).count(), 0, "{write}");
+    }
+    isolated(&state).len()
+}
+
+#[tokio::test]
+async fn addresses_that_a_longer_selector_displaces_stay_isolated() {
+    let server = Server::default();
+    let controller = controller(&server);
+    (0..10).for_each(|node| add_full_node(&controller, node));
+    for values in [1, 900, 1] {
+        assert_eq!(reconcile(&controller, &server, values).await, 50_000);
+        update_informer(&controller, &server);
+    }
+    (0..6).for_each(|node| controller.pods.delete(&Key::new("a", format!("p{node}"))));
+    assert_eq!(reconcile(&controller, &server, 1).await, 20_000);
+    assert_eq!(server.objects().len(), 1);
+}
+
+#[tokio::test]
+async fn addresses_stay_isolated_while_the_informer_is_outdated() {
+    let server = Server::default();
+    let controller = controller(&server);
+    (1..10).for_each(|node| add_full_node(&controller, node));
+    assert_eq!(reconcile(&controller, &server, 1).await, 45_000);
+    add_full_node(&controller, 0);
+    assert_eq!(reconcile(&controller, &server, 1).await, 50_000);
+}
