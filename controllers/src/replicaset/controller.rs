@@ -6,6 +6,7 @@ use crate::objects::{Labels, controller_of, error_message, is_active, is_termina
 use crate::pods::{Pods, from_template, queue_when_available};
 use crate::search::Search;
 use crate::{Context, ownership};
+use api_client::events::Level;
 use api_client::selector::{has_all, matches_labels, selector_size};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue};
@@ -130,7 +131,14 @@ impl<K: Kind> Controller<K> {
         if is_current && !is_terminating(&set.metadata) {
             match plan::plan(&set, &pods, || self.related(&set, &pods), now) {
                 Action::Nothing => {}
-                Action::Delay(delay) => retry = Some(delay),
+                Action::Delay(delay) => {
+                    // Not the remaining time, so that repetitions are counted in one event.
+                    let seconds = plan::REPLACEMENT_DELAY.as_secs();
+                    let message =
+                        format!("Many pods have failed recently; waiting up to {seconds}s before creating more");
+                    self.context.recorder.named(K::NAME).event(owner, Level::Warning, "DelayedCreate", message);
+                    retry = Some(delay);
+                }
                 Action::Create(count) => {
                     let build = |_| from_template(owner, set.spec.template.clone().unwrap_or_default());
                     outcome = self.pods.create(owner, &key, count, build).await;

@@ -21,7 +21,7 @@ const RECENT_FAILURE: Duration = Duration::from_secs(600);
 /// Recent failures that cause no delay, in addition to one per replica.
 const FAILURES_WITHOUT_DELAY: usize = 10;
 /// Time between the creation of the last failed pod and that of further pods.
-const REPLACEMENT_DELAY: Duration = Duration::from_secs(30);
+pub(super) const REPLACEMENT_DELAY: Duration = Duration::from_secs(30);
 
 /// Action that brings the number of pods to the requested one.
 #[derive(Clone, Debug)]

@@ -272,7 +272,7 @@ async fn a_replica_set_with_a_rejected_pod_is_queued_when_another_becomes_availa
 #[tokio::test(start_paused = true)]
 async fn pods_that_keep_failing_are_replaced_after_a_delay() {
     let server = Server::with([(SET, set("s", 1))]);
-    let context = testing::context(&server.client());
+    let (context, events) = testing::context_with_events(&server.client());
     context.informers.replica_sets.apply(testing::typed(set("s", 1)));
     for number in 0..20 {
         let mut failed = pod(&format!("p{number}"), Some("s"), 1);
@@ -283,4 +283,7 @@ async fn pods_that_keep_failing_are_replaced_after_a_delay() {
     let next = Controller::<ReplicaSet>::new(&context).reconcile(key()).await.unwrap();
     assert_eq!(created(&server), 0);
     assert!(matches!(next, Next::After(_)), "{next:?}");
+    let event =
+        "replicaset-controller DelayedCreate Many pods have failed recently; waiting up to 30s before creating more";
+    assert_eq!(testing::posted_events(&events).await, [event]);
 }
