@@ -5,6 +5,7 @@
 
 mod key;
 mod name;
+mod presence;
 
 use name::Name;
 use serde_json::{Map, Value};
@@ -150,8 +151,8 @@ pub fn encoded_bytes(value: &Value) -> usize {
     }
 }
 
-/// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal. An empty label selector
-/// differs from an absent one, because it selects everything. So do empty SELinux options, which override those of the pod.
+/// Compares values like Go's `Semantic.DeepEqual`: absent fields, nulls, and empty lists and maps are equal. In the fields of the
+/// values, an empty optional struct differs from an absent one; see `presence.rs`. For example, an empty selector selects everything.
 pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
     match (a.filter(|value| !is_unset(value)), b.filter(|value| !is_unset(value))) {
         (None, None) => true,
@@ -169,10 +170,9 @@ pub fn semantic_eq(a: Option<&Value>, b: Option<&Value>) -> bool {
     }
 }
 
-fn field_eq(key: &str, a: &Value, b: Option<&Value>) -> bool {
-    let presence_matters =
-        matches!(key, "labelSelector" | "namespaceSelector" | "podSelector" | "selector" | "seLinuxOptions");
-    (!presence_matters || a.is_null() == b.is_none_or(Value::is_null)) && semantic_eq(Some(a), b)
+/// As [`semantic_eq`], for two values of the field `key`.
+pub fn field_eq(key: &str, a: &Value, b: Option<&Value>) -> bool {
+    (a.is_object() == b.is_some_and(Value::is_object) || !presence::matters(key)) && semantic_eq(Some(a), b)
 }
 
 fn is_unset(value: &Value) -> bool {

@@ -10,6 +10,7 @@ mod compression;
 mod custom;
 mod deadlines;
 mod deletes;
+mod empty_structs;
 mod events;
 mod kinds;
 mod large_roles;

@@ -151,6 +151,11 @@ pub(crate) fn same(a: &Value, b: &Value) -> bool {
     api_machinery::value::semantic_eq(Some(a), Some(b))
 }
 
+/// As [`same`] for the field `key` of both values. If it is an optional struct, `{}` differs from an absent one.
+pub(crate) fn same_field(a: &Value, b: &Value, key: &str) -> bool {
+    api_machinery::value::field_eq(key, &a[key], b.get(key))
+}
+
 /// Converts every quantity of the resource list at `key` to canonical form (`1000m` to `1`), rounded up to thousandths, as
 /// kube-apiserver does when it decodes and sets defaults.
 pub(crate) fn canonical_quantities(object: &mut Value, key: &str) {

@@ -35,7 +35,10 @@ impl Strategy for ControllerRevision {
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = validate_revision(new);
-        check::immutable(&new["data"], &old["data"], &Path::root("data"), &mut errors);
+        // The data has no schema, so every empty value can have a meaning.
+        if new["data"] != old["data"] {
+            errors.push(Error::invalid(&Path::root("data"), new["data"].clone(), check::IMMUTABLE));
+        }
         errors
     }
 

@@ -1,7 +1,7 @@
 //! Validation of node and pod affinity.
 
 use crate::resources::check;
-use crate::resources::value::{has, int, list, text, texts};
+use crate::resources::value::{child, has, int, keep, list, remove, size, text, texts};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use serde_json::Value;
@@ -35,6 +35,16 @@ pub(crate) fn validate_affinity(affinity: &Value, path: &Path, errors: &mut Erro
             validate_weight(term, &path, errors);
             validate_pod_term(&term["podAffinityTerm"], &path.child("podAffinityTerm"), errors);
         }
+    }
+}
+
+/// Copies the node affinity of the PodSpec `from`, so that a comparison finds only other changes.
+pub(crate) fn keep_node_affinity(spec: &mut Value, from: &Value) {
+    if let Some(affinity) = child(spec, "affinity") {
+        keep(affinity, &from["affinity"], "nodeAffinity");
+    }
+    if size(spec, "affinity") == 0 && from["affinity"].is_null() {
+        remove(spec, "affinity");
     }
 }
 

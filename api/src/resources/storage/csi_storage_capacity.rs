@@ -3,7 +3,7 @@
 use crate::registry::strategy::{KindInfo, Strategy};
 use crate::resources::check;
 use crate::resources::core::pod::warnings::deprecated;
-use crate::resources::value::{has, list, pairs, quantity, same, text};
+use crate::resources::value::{has, list, pairs, quantity, same_field, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ impl Strategy for CsiStorageCapacity {
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = validate(new, Some(old));
-        for key in ["nodeTopology", "storageClassName"].into_iter().filter(|key| !same(&new[*key], &old[*key])) {
+        for key in ["nodeTopology", "storageClassName"].into_iter().filter(|key| !same_field(new, old, key)) {
             errors.push(Error::invalid(&Path::root(key), new[key].clone(), check::IMMUTABLE));
         }
         errors

@@ -2,7 +2,8 @@
 
 use super::is_true;
 use crate::resources::check;
-use crate::resources::value::{child, existing_mut, flag, has, int, items_mut, keep, list, text};
+use crate::resources::pod_spec::affinity::keep_node_affinity;
+use crate::resources::value::{existing_mut, flag, has, int, items_mut, keep, list, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use serde_json::Value;
 
@@ -51,9 +52,7 @@ fn validate_template(new: &Value, old: &Value, path: &Path, errors: &mut ErrorLi
     for key in ["nodeSelector", "tolerations", "schedulingGates"] {
         keep(spec, &template["spec"], key);
     }
-    if let Some(affinity) = child(spec, "affinity") {
-        keep(affinity, &template["spec"]["affinity"], "nodeAffinity");
-    }
+    keep_node_affinity(spec, &template["spec"]);
     for key in ["containers", "initContainers"] {
         let wanted = list(&template["spec"], key);
         if wanted.len() != list(spec, key).len() {

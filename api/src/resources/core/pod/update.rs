@@ -1,9 +1,10 @@
 //! Validates updates of a pod's spec. Only images, the deadline, additional tolerations and the removal of scheduling gates
 //! are allowed.
 
+use crate::resources::pod_spec::affinity::keep_node_affinity;
 use crate::resources::pod_spec::containers::validate_image_spaces;
 use crate::resources::pod_spec::scheduling::validate_tolerations;
-use crate::resources::value::{by_text, child, int, items_mut, keep, list, pairs, same, text};
+use crate::resources::value::{by_text, int, items_mut, keep, list, pairs, same, same_field, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::schema::Schema;
 use api_machinery::textdiff;
@@ -121,7 +122,7 @@ fn validate_gated(new: &Value, old: &Value, rest: &mut Value, path: &Path, error
     let required =
         |spec: &Value| spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"].clone();
     let (new_required, old_required) = (required(new), required(old));
-    if same(&new["affinity"]["nodeAffinity"], &old["affinity"]["nodeAffinity"]) {
+    if same_field(&new["affinity"], &old["affinity"], "nodeAffinity") {
         return;
     }
     let terms = |selector: &Value| list(selector, "nodeSelectorTerms").to_vec();
@@ -146,7 +147,5 @@ fn validate_gated(new: &Value, old: &Value, rest: &mut Value, path: &Path, error
             }
         }
     }
-    if let Some(affinity) = child(rest, "affinity") {
-        keep(affinity, &old["affinity"], "nodeAffinity");
-    }
+    keep_node_affinity(rest, old);
 }
