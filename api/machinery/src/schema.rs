@@ -22,7 +22,8 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 pub use conform::Reader;
 pub use decode::{
-    Body, FieldValidation, check_patched, decode_body, decode_protobuf, strict_decoding_error, undecodable,
+    Body, FieldValidation, check_patched, decode_body, decode_protobuf, decode_status_body, strict_decoding_error,
+    undecodable,
 };
 pub use facts::{Definition, Field, ListKind, PatchStrategy, Scalar, Shape};
 

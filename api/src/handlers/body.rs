@@ -78,6 +78,9 @@ impl Call<'_> {
     ) -> Result<Value, Status> {
         let body_schema = self.body_schema();
         let decoded = match input {
+            Input::Text(format) if self.cx.info.subresource() == "status" => {
+                schema::decode_status_body(&body_schema, format, bytes, expected, validation)?
+            }
             Input::Text(format) => schema::decode_body(&body_schema, format, bytes, expected, validation)?,
             Input::Protobuf if body_schema.structure().is_some() => {
                 return Err(Status::unsupported_media_type(negotiate::TEXT));

@@ -59,13 +59,38 @@ pub fn decode_body(
     expected: &GroupVersionKind,
     validation: FieldValidation,
 ) -> Result<Body, Status> {
-    let decoded = codec::decode(format, body).map_err(|error| undecodable(&error, expected, body))?;
+    decode_text(schema, format, body, expected, validation, false)
+}
+
+/// As [`decode_body`], for an update of the status. As in kube-apiserver, a custom object may name any kind there.
+pub fn decode_status_body(
+    schema: &Schema,
+    format: Format,
+    body: &[u8],
+    expected: &GroupVersionKind,
+    validation: FieldValidation,
+) -> Result<Body, Status> {
+    decode_text(schema, format, body, expected, validation, schema.structure().is_some())
+}
+
+fn decode_text(
+    schema: &Schema,
+    format: Format,
+    body: &[u8],
+    expected: &GroupVersionKind,
+    validation: FieldValidation,
+    ignores_kind: bool,
+) -> Result<Body, Status> {
+    let mut decoded = codec::decode(format, body).map_err(|error| undecodable(&error, expected, body))?;
     if !decoded.value.is_object() && !decoded.value.is_null() {
         return Err(Status::bad_request(not_an_object(&decoded.value, expected, body)));
     }
     check_type_meta(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
     if schema.structure().is_some() && meta::kind(&decoded.value).is_empty() {
         return Err(undecodable(&DecodeError::Kind(missing_kind(&String::from_utf8_lossy(body))), expected, body));
+    }
+    if ignores_kind {
+        decoded.value["kind"] = expected.kind.as_str().into();
     }
     let order = |problems: Vec<String>| match format {
         Format::Json => codec::in_document_order(body, problems),

@@ -467,6 +467,19 @@ async fn an_object_of_another_kind_is_invalid() {
 }
 
 #[tokio::test]
+async fn an_update_of_the_status_ignores_the_kind() {
+    let (server, path) = (Server::with_hats().await, format!("{HAT}/status"));
+    let mut object = server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    object["status"] = json!({"color": "red"});
+    object["kind"] = json!("");
+    server.put(&path, &object).await.expect(400);
+    object["kind"] = json!("Cap");
+    server.put(HAT, &object).await.expect(422);
+    let updated = server.put(&path, &object).await.expect(200);
+    assert_eq!([&updated["kind"], &updated["status"]["color"]], ["Hat", "red"]);
+}
+
+#[tokio::test]
 async fn a_policy_for_a_version_that_is_not_served_applies_to_the_other_versions() {
     let server = Server::with_hats().await;
     server.redefine("/spec/versions/1/served", false.into()).await.expect(200);
