@@ -134,6 +134,9 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Makes new connections for further calls. Calls under way end on the old ones.
     fn reconnect(&self) {}
+
+    /// Forgets the URLs of all members except these. Open connections stay.
+    fn retain_members(&self, _ids: &[u64]) {}
 }
 
 /// Handler of the calls of other members.

@@ -136,6 +136,11 @@ impl Transport for GrpcTransport {
         self.connections.lock().clear();
     }
 
+    fn retain_members(&self, ids: &[u64]) {
+        self.known_urls.retain(ids);
+        self.connections.lock().retain(|(id, _), connection| ids.contains(id) || !connection.task.is_finished());
+    }
+
     async fn call(&self, target: &Target, method: Method, request: Bytes, limit: Duration) -> Result<Bytes, CallError> {
         let lane = match method {
             // An append without entries is a heartbeat; it is short.

@@ -29,6 +29,10 @@ impl KnownUrls {
         Self { caller, by_member: Mutex::default() }
     }
 
+    pub(super) fn retain(&self, ids: &[u64]) {
+        self.by_member.lock().retain(|id, _| ids.contains(id));
+    }
+
     /// The URLs at which the member may still listen. Empty if they are those of `target`.
     pub(super) fn former(&self, target: &Target) -> Vec<String> {
         self.by_member.lock().get(&target.id).filter(|urls| **urls != target.urls).cloned().unwrap_or_default()

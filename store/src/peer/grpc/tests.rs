@@ -261,3 +261,14 @@ async fn a_member_that_listens_at_its_former_url_does_not_count_as_ended() {
     transport.known_urls.choose(before, None).await;
     assert!(!transport.is_refused(&after, TIMEOUT).await);
 }
+
+#[tokio::test]
+async fn the_urls_of_removed_members_are_forgotten() {
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
+    for id in [2, 3] {
+        let target = Target { id, urls: vec!["not a URL".to_owned()] };
+        transport.call(&target, Method::Describe, Bytes::new(), TIMEOUT).await.unwrap_err();
+    }
+    transport.retain_members(&[1, 2]);
+    assert_eq!([2, 3].map(|id| transport.known_urls.former(&Target { id, urls: Vec::new() }).len()), [1, 0]);
+}

@@ -284,9 +284,13 @@ impl Replica {
         let mut metrics = self.raft.server_metrics();
         loop {
             {
+                let applied = self.state.position().membership;
                 let metrics = metrics.borrow_watched();
                 if metrics.membership_config.nodes().next().is_some() {
                     self.peers.set(metrics.membership_config.nodes());
+                    // A removal that is not applied yet can still be undone by the next leader.
+                    let members = metrics.membership_config.nodes().chain(applied.nodes());
+                    self.transport.retain_members(&members.map(|(id, _)| *id).collect::<Vec<_>>());
                 }
             }
             let round = async {
