@@ -5,15 +5,10 @@
 //! permissions of roles) use the hooks of the registry. Field paths and error messages are those of kube-apiserver, because
 //! clients and users match on them.
 //!
-//! To add a kind:
-//! 1. Write `resources/<group>/<kind>.rs` with a `static INFO: KindInfo` and a unit struct that implements `Strategy`. Only
-//!    `info` and `validate` are required; `core/service_account.rs` is a short example. Use [`value`] to read fields and set
-//!    defaults, [`check`] for shared validation rules, [`lifecycle`] for generations and [`cells`] for table columns. A kind
-//!    with a pod template uses [`pod_spec`].
-//! 2. Declare the module in the file of its group.
-//! 3. Add one line to [`TABLE`].
+//! `api/ARCHITECTURE.md` lists the steps for adding a kind. Use [`value`] to read fields and set defaults, [`check`] for shared
+//! validation rules, [`lifecycle`] for generations and [`cells`] for table columns. A kind with a pod template uses [`pod_spec`].
 //!
-//! Its schema comes from the generated tables of `api-machinery`; routes, discovery and OpenAPI are derived from `INFO`.
+//! Schemas come from the generated table of `api-machinery`; routes, discovery and OpenAPI are derived from each `KindInfo`.
 
 pub mod admissionregistration;
 pub mod apiextensions;
