@@ -15,7 +15,7 @@ static IS_POINTER: LazyLock<HashMap<&str, bool>> = LazyLock::new(|| {
             *names.entry(name).or_insert(true) &= field.pointer;
         }
     }
-    // Where these are no pointers, decoding and defaults leave only one form of the empty value.
+    // These are not always pointers, but decoding and defaults then leave only one form of the empty value.
     names.extend([("podSelector", true), ("selector", true)]);
     names
 });
