@@ -5,6 +5,7 @@ use super::{Author, Kind, Version};
 use crate::field::{Error, ErrorList, Path};
 use crate::value::str_or_empty;
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 /// Maximum number of entries of operation Update. The oldest ones are merged, as in kube-apiserver.
 pub const UPDATE_MANAGERS_MAX: usize = 10;
@@ -97,12 +98,14 @@ impl Manager {
         }
     }
 
-    /// True if both entries are of the same manager. Applied entries keep their identity in another version.
+    /// True if both entries are of the same manager.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        self.name() == other.name()
-            && self.operation == other.operation
-            && self.subresource() == other.subresource()
-            && (self.operation == Operation::Apply || self.api_version() == other.api_version())
+        self.identity() == other.identity()
+    }
+
+    /// Name, subresource, and the version of an update. Applied entries keep their identity in another version.
+    fn identity(&self) -> (&str, &str, Option<&str>) {
+        (self.name(), self.subresource(), (self.operation == Operation::Update).then(|| self.api_version()))
     }
 
     pub(super) fn fields(&mut self, kind: &Kind<'_>) -> &mut FieldSet {
@@ -202,6 +205,14 @@ impl Managers {
         let managers: Result<Vec<_>, Invalid> =
             entries.into_iter().filter_map(|entry| Manager::read(kind, entry).transpose()).collect();
         managers.ok().map(Self)
+    }
+
+    /// Keeps only the last entry of each manager, as kube-apiserver does. A client can send several by renaming one.
+    pub(super) fn without_duplicates(self) -> Self {
+        let mut seen = HashSet::new();
+        let is_last: Vec<bool> = self.0.iter().rev().map(|manager| seen.insert(manager.identity())).collect();
+        let pairs = self.0.into_iter().zip(is_last.into_iter().rev());
+        Self(pairs.filter_map(|(manager, is_last)| is_last.then_some(manager)).collect())
     }
 
     /// The list for the object; `None` if there are no entries.

@@ -22,7 +22,8 @@ pub fn record(kind: &Kind<'_>, old: Option<&Value>, new: &mut Value, author: &Au
         Managers::default()
     } else {
         let sent = sent.filter(|_| author.subresource.is_empty());
-        let sent = Managers::read(kind, sent).filter(|managers| !managers.0.is_empty());
+        let sent =
+            Managers::read(kind, sent).filter(|managers| !managers.0.is_empty()).map(Managers::without_duplicates);
         sent.or_else(|| Managers::read(kind, stored.cloned())).unwrap_or_default()
     };
     if managers.0.is_empty() && old.is_some() {

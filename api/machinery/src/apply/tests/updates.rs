@@ -155,3 +155,13 @@ fn a_long_manager_of_invalid_characters_is_reported_once() {
     let details: Vec<String> = validate(&object).into_iter().map(|error| error.detail).collect();
     assert_eq!(details, ["may not be more than 128 bytes", "invalid character U+007F (at position 0)"]);
 }
+
+#[test]
+fn only_the_last_entry_of_a_manager_is_kept() {
+    let mut object = Object::config_map();
+    object.apply("one", map(&json!({"a": "1"}))).apply("two", map(&json!({"b": "1"})));
+    let mut renamed = object.live().clone();
+    renamed["metadata"]["managedFields"][0]["manager"] = json!("two");
+    assert_eq!(object.write("editor", renamed).owners(), ["two Apply 02: .data.b"]);
+    object.apply("two", map(&json!({"a": "2", "b": "2"})));
+}
