@@ -120,6 +120,23 @@ async fn addresses_come_from_ready_service_cidrs_too() {
 }
 
 #[tokio::test]
+async fn the_range_of_a_terminating_default_service_cidr_is_used_last() {
+    let (server, ranges) = (Server::start().await, "/apis/networking.k8s.io/v1/servicecidrs");
+    let default = format!("{ranges}/kubernetes");
+    let more = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.97.0.0/30"]}});
+    let mut more = server.post(ranges, &more).await.expect(201);
+    more["status"] = server.get(&default).await.expect(200)["status"].take();
+    server.put(&format!("{ranges}/more/status"), &more).await.expect(200);
+    let held = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+    server.patch(&default, "merge-patch", &held).await.expect(200);
+    server.delete(&default).await.expect(200);
+    for (name, prefix) in [("a", "10.97."), ("b", "10.97."), ("c", "10.96.")] {
+        let created = server.post(SERVICES, &service(name, json!({}))).await.expect(201);
+        assert!(created["spec"]["clusterIP"].as_str().unwrap().starts_with(prefix), "{created}");
+    }
+}
+
+#[tokio::test]
 async fn a_condition_without_a_time_gets_one() {
     let server = Server::start().await;
     let mut created = server.post(SERVICES, &service("a", json!({}))).await.expect(201);

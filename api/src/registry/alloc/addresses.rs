@@ -1,14 +1,15 @@
 //! Cluster addresses of services.
 //!
 //! They come from the server's range for their IP family. If it is full, or a client requests an address outside of it, the
-//! ranges of further ServiceCIDR objects are used once their condition `Ready` is true.
+//! ranges of further ServiceCIDR objects are used once their condition `Ready` is true. They are preferred while the ServiceCIDR
+//! with the server's range is being deleted, so that recreated services leave that range.
 
 use super::claims::{Claims, Held, MANAGED_BY};
 use super::networks::Networks;
 use super::range::Range;
 use crate::registry::strategy::Claim;
 use api_machinery::value;
-use api_storage::{ListOptions, Resource, ResourceStore, Storage, StorageError};
+use api_storage::{ListOptions, ReadRevision, Resource, ResourceStore, Storage, StorageError};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use std::collections::HashSet;
@@ -113,11 +114,14 @@ impl Addresses {
         dry_run: bool,
     ) -> Result<(IpAddr, Option<Box<dyn Claim>>), AddressError> {
         let base = self.base(is_ipv6);
-        match self.claim_any_of(Range::new(base), owner, dry_run).await {
-            Err(AddressError::Full) => {}
-            outcome => return outcome,
+        let is_terminating = self.is_terminating(base).await?;
+        if !is_terminating {
+            match self.claim_any_of(Range::new(base), owner, dry_run).await {
+                Err(AddressError::Full) => {}
+                outcome => return outcome,
+            }
         }
-        for range in self.further_ranges(base).await? {
+        for range in self.further_ranges(base).await?.into_iter().chain(is_terminating.then(|| Range::new(base))) {
             match self.claim_any_of(range, owner, dry_run).await {
                 Err(AddressError::Full) => {}
                 outcome => return outcome,
@@ -160,6 +164,15 @@ impl Addresses {
         self.cidrs().find(|cidr| cidr.addr().is_ipv6() == is_ipv6).unwrap_or_else(|| self.networks.first().trunc())
     }
 
+    /// True if the default ServiceCIDR has this range and is being deleted.
+    async fn is_terminating(&self, base: IpNet) -> Result<bool, StorageError> {
+        match self.ranges.get(None, "kubernetes", ReadRevision::Consistent).await {
+            Ok(stored) => Ok(stored.is_deleting() && cidrs_of(&stored.decode()?).any(|cidr| cidr.trunc() == base)),
+            Err(StorageError::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The ranges of ready ServiceCIDR objects that have the IP family of `base`.
     async fn further_ranges(&self, base: IpNet) -> Result<Vec<Range>, StorageError> {
         let is_further = |cidr: &IpNet| cidr.trunc() != base && cidr.addr().is_ipv4() == base.addr().is_ipv4();
@@ -169,9 +182,7 @@ impl Addresses {
             if !is_ready(&object) {
                 continue;
             }
-            let cidrs = value::items_at(&object, &["spec", "cidrs"]).iter().filter_map(Value::as_str);
-            let parsed = cidrs.filter_map(|cidr| cidr.parse::<IpNet>().ok());
-            ranges.extend(parsed.filter(is_further).map(Range::new));
+            ranges.extend(cidrs_of(&object).filter(is_further).map(Range::new));
             if ranges.len() >= FURTHER_RANGES_MAX {
                 break;
             }
@@ -195,6 +206,11 @@ impl Addresses {
     pub(super) fn claims(&self) -> &Claims {
         &self.claims
     }
+}
+
+/// The ranges of a ServiceCIDR.
+fn cidrs_of(object: &Value) -> impl Iterator<Item = IpNet> {
+    value::items_at(object, &["spec", "cidrs"]).iter().filter_map(|cidr| cidr.as_str()?.parse().ok())
 }
 
 /// True if services may get addresses of this ServiceCIDR.
