@@ -389,6 +389,16 @@ async fn ipv6_addresses_that_are_not_canonical_cause_warnings() {
             json!({"subsets": [{"addresses": [{"ip": "2001:DB8::1"}]}]}),
             format!("subsets[0].addresses[0].ip: {address}"),
         ),
+        (
+            "/api/v1/namespaces/default/pods",
+            json!({"spec": {"containers": [{"name": "c", "image": "i"}], "dnsConfig": {"nameservers": ["2001:DB8::1"]}}}),
+            format!("spec.dnsConfig.nameservers[0]: {address}"),
+        ),
+        (
+            "/api/v1/namespaces/default/podtemplates",
+            json!({"template": {"spec": {"containers": [{"name": "c", "image": "i"}], "hostAliases": [{"ip": "2001:DB8::1"}]}}}),
+            format!("template.spec.hostAliases[0].ip: {address}"),
+        ),
         ("/api/v1/nodes", json!({"spec": {"podCIDRs": ["2001:db8:0::/64"]}}), format!("spec.podCIDRs[0]: {range}")),
         (
             "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies",

@@ -17,6 +17,8 @@ use smallvec::smallvec;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashSet};
 
+/// Length of the name of a declared feature, as in kube-apiserver.
+const FEATURE_BYTES_MAX: usize = 253;
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE: &str = "kubernetes.io/role";
 
@@ -275,7 +277,10 @@ fn validate_declared_features(status: &Value, errors: &mut ErrorList) {
     let features: Vec<&str> = texts(status, "declaredFeatures").collect();
     for (index, feature) in features.iter().enumerate() {
         let path = Path::of(&["status", "declaredFeatures"]).index(index);
-        if !is_feature_name(feature) {
+        if feature.len() > FEATURE_BYTES_MAX {
+            let text = format!("invalid feature name {feature:?}: must be no more than {FEATURE_BYTES_MAX} characters");
+            errors.push(Error::invalid(&path, *feature, text));
+        } else if !is_feature_name(feature) {
             let text = format!(
                 "invalid feature name {feature:?}: must start with an UpperCamelCase segment, with subsequent segments \
                  separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters \

@@ -124,6 +124,8 @@ fn an_update_validates_pod_cidrs_features_and_external_id() {
             "status.declaredFeatures[2]: Duplicate value: \"A\"",
         ]
     );
+    let errors_at = |bytes| rejected("status", "declaredFeatures", json!(["A".repeat(bytes)])).len();
+    assert_eq!([253, 254].map(errors_at), [0, 1]);
     let misnamed = rejected("status", "declaredFeatures", json!(["a/"]));
     assert!(
         misnamed[0].starts_with("status.declaredFeatures[0]: Invalid value: \"a/\": invalid feature name \"a/\": must")

@@ -10,6 +10,7 @@ pub(crate) use deprecated::of_term as node_term_warnings;
 mod tests;
 
 use crate::http::context::WARNINGS_MAX;
+use crate::resources::check::ipv6_notation;
 use crate::resources::pod_spec::affinity::{PREFERRED, REQUIRED};
 use crate::resources::value::{has, int, list, name, text, texts};
 use api_machinery::field::Path;
@@ -90,6 +91,12 @@ fn of_spec(pod: &Value, path: Option<&Path>, warnings: &mut Vec<String>) {
             let path = path.child(PREFERRED).index(index).child("podAffinityTerm");
             null_selector(&term["podAffinityTerm"], &path, warnings);
         }
+    }
+    for (index, server) in texts(&spec["dnsConfig"], "nameservers").enumerate() {
+        ipv6_notation(server, format_args!("{path}.dnsConfig.nameservers[{index}]"), warnings);
+    }
+    for (index, alias) in list(spec, "hostAliases").iter().enumerate() {
+        ipv6_notation(text(alias, "ip"), format_args!("{path}.hostAliases[{index}].ip"), warnings);
     }
 }
 
