@@ -107,8 +107,8 @@ impl Patch {
         };
         let duplicates = match &content {
             Content::Json(operations) => {
-                let duplicates = decoded.duplicates.into_iter().map(|text| format!("json patch {text}"));
-                duplicates.chain(operations.unknown.iter().cloned()).collect()
+                let problems = codec::in_document_order(body, [&decoded.duplicates[..], &operations.unknown].concat());
+                problems.iter().map(|text| format!("json patch {text}")).collect()
             }
             _ => decoded.duplicates,
         };

@@ -60,7 +60,7 @@ impl Operations {
                     }
                     "op" | "path" | "from" | "value" => {}
                     _ if unknown.len() == PROBLEMS_MAX => {}
-                    _ => unknown.push(format!("json patch unknown field \"[{index}].{name}\"")),
+                    _ => unknown.push(format!("unknown field \"[{index}].{name}\"")),
                 }
             }
             operations.push(operation);

@@ -487,3 +487,12 @@ fn lists_that_differ_only_in_the_types_of_numbers_are_patched_in_linear_time() {
     let patched = strategic_merge(schema, original.clone(), patch, schema.kind("", "v1", "Pod").unwrap());
     assert_eq!(patched, Ok(original));
 }
+
+#[test]
+fn warnings_about_a_json_patch_are_in_the_order_of_its_text() {
+    let text = br#"[{"op": "add", "path": "/data", "value": {}, "z": 1, "a": 1}, {"op": "test", "op": "remove", "path": "/data"}]"#;
+    let (patch, object) = (Patch::parse(PatchType::Json, text).unwrap(), json!({"metadata": {}}));
+    let body = patch.apply(Schema::built_in(), &object, &gvk("", "ConfigMap"), FieldValidation::Warn).unwrap();
+    let expected = [r#"unknown field "[0].z""#, r#"unknown field "[0].a""#, r#"duplicate field "[1].op""#];
+    assert_eq!(body.warnings, expected.map(|text| format!("json patch {text}")));
+}
