@@ -42,8 +42,8 @@ pub struct Schema {
     /// Sorted by [`kind_key`]. A map would need an allocated key for each lookup.
     by_kind: Vec<(GroupVersionKind, u16)>,
     structure: Option<Node>,
-    /// For each definition, true if it can contain a quantity. Computed at the first use.
-    has_quantities: OnceLock<Vec<bool>>,
+    /// For each definition, true if it can contain a value with several notations. Computed at the first use.
+    has_notations: OnceLock<Vec<bool>>,
 }
 
 fn kind_key(kind: &GroupVersionKind) -> (&str, &str, &str) {
@@ -70,7 +70,7 @@ impl Schema {
             by_kind.extend(definition.kinds.iter().map(|kind| (kind.clone(), index as u16)));
         }
         by_kind.sort_by(|(a, _), (b, _)| kind_key(a).cmp(&kind_key(b)));
-        Schema { definitions, by_kind, structure: None, has_quantities: OnceLock::new() }
+        Schema { definitions, by_kind, structure: None, has_notations: OnceLock::new() }
     }
 
     pub(crate) fn with_structure(self, structure: Node) -> Schema {

@@ -11,6 +11,9 @@ use api_storage::ReadRevision;
 
 impl Call<'_> {
     pub(super) async fn get(&self) -> Result<Response<Body>, Status> {
+        if self.query().flag("export") == Some(true) {
+            return Err(Status::bad_request("the export parameter, deprecated since v1.14, is no longer supported"));
+        }
         let revision = match self.query().revision().map_err(of_watch)? {
             None => ReadRevision::Consistent,
             Some(0) => ReadRevision::Any,

@@ -149,9 +149,9 @@ pub fn stream(output: Output) -> Result<Output, Status> {
     }
 }
 
-/// The encoding of an error response; JSON if the client accepts none of the supported media types.
+/// The encoding of an error response; JSON if the client accepts none of the supported media types, or only views.
 pub fn error_encoding(headers: &HeaderMap) -> Encoding {
-    negotiate(headers, |_| true).map_or(Encoding::Json, |output| output.encoding)
+    negotiate(headers, |output| output.view == View::Object).map_or(Encoding::Json, |output| output.encoding)
 }
 
 fn negotiate(headers: &HeaderMap, is_offered: fn(&Output) -> bool) -> Option<Output> {
@@ -204,6 +204,7 @@ impl<'a> Clause<'a> {
             return None;
         }
         let view = match self.parameter("as") {
+            None if self.parameter("g").or_else(|| self.parameter("v")).is_some() => return None,
             None => View::Object,
             Some(kind) => {
                 let version = match (self.parameter("g")?, self.parameter("v")?) {

@@ -6,6 +6,7 @@ mod autoscalers;
 mod betas;
 mod budgets;
 mod certificates;
+mod clients;
 mod compression;
 mod custom;
 mod deadlines;

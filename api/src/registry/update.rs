@@ -239,7 +239,7 @@ impl Registry {
             Part::Status => strategy.prepare_for_status_update(cx, new, old),
             Part::Exact => {}
         }
-        // Another notation of an amount is stored, but the validation must not see it as a change.
+        // Another notation of a value is stored, but the validation must not see it as a change.
         let aligned = if part == Part::Exact || kind.custom().is_some() { None } else { old_in_new_notation(new, old) };
         let compared = aligned.as_ref().unwrap_or(old);
         // In kube-apiserver the status of a built-in kind is a struct, which cannot be absent.

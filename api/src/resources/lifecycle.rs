@@ -37,13 +37,13 @@ pub(crate) fn bump_generation(new: &mut Value, old: &Value, keys: &[&str]) {
     bump_generation_if(changed, new, old);
 }
 
-/// True if an update of a built-in object changes the field at `path`. Another notation of an amount is no change.
+/// True if an update of a built-in object changes the field at `path`. Another notation of a value is no change.
 pub(crate) fn has_changed(new: &Value, old: &Value, path: &[&str]) -> bool {
     let differs = |old: &Value| !semantic_eq(get(new, path), get(old, path));
     differs(old) && old_in_new_notation(new, old).is_none_or(|aligned| differs(&aligned))
 }
 
-/// A copy of the stored built-in object `old` whose unchanged amounts are written as in `new`, such as `1073741824` for `1Gi`.
+/// A copy of the stored built-in object `old` whose unchanged values are written as in `new`, such as `1073741824` for `1Gi`.
 /// `None` if no notation differs.
 pub(crate) fn old_in_new_notation(new: &Value, old: &Value) -> Option<Value> {
     let (schema, api_version) = (Schema::built_in(), meta::api_version(old));

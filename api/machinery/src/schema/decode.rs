@@ -93,8 +93,9 @@ fn decode_text(
         decoded.value["kind"] = expected.kind.as_str().into();
     }
     let order = |problems: Vec<String>| match format {
-        Format::Json => codec::in_document_order(body, problems),
-        Format::Yaml => problems,
+        // kube-apiserver finds the unknown fields of a custom object only after decoding it.
+        Format::Json if schema.structure().is_none() => codec::in_document_order(body, problems),
+        Format::Json | Format::Yaml => problems,
     };
     let body = decode_ordered(schema, decoded.value, decoded.duplicates, expected, validation, order)?;
     Ok(Body { memory_bytes: decoded.memory_bytes, ..body })
@@ -240,6 +241,8 @@ fn check_kind<'s>(
         "" if schema.structure().is_none() => expected_version.clone(),
         // kube-apiserver accepts this version for evictions, although it no longer serves it. The fields are the same.
         "policy/v1beta1" if expected.group == "policy" && expected.kind == "Eviction" => expected_version.clone(),
+        // Clients that join group and version send this for the core group, whose name is empty.
+        "/v1" => "v1".to_owned(),
         api_version => api_version.to_string(),
     };
     if kind == expected.kind && api_version == expected_version {

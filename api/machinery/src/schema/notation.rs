@@ -1,4 +1,7 @@
-//! Comparison of objects by the values of their quantities, as in Kubernetes: `1Gi` equals `1073741824`.
+//! Comparison of objects by their values in Go, as in Kubernetes. Two kinds of values have several notations:
+//!
+//! - Quantities: `1Gi` equals `1073741824`.
+//! - Zeros that Go always writes: a Go client that updates a pod adds `value: ""` to an HTTP header that had no `value`.
 //!
 //! [`Schema::with_notation_of`] removes the differences of notation, so that code which compares JSON finds only real changes.
 
@@ -12,22 +15,22 @@ use crate::quantity::Quantity;
 const WITH_DIVISOR: &str = "io.k8s.api.core.v1.ResourceFieldSelector";
 
 impl Schema {
-    /// A copy of `value` whose quantities are written as in `other` if the amounts are equal. `None` if that changes nothing.
+    /// A copy of `value` whose quantities and zeros are written as in `other` if they are equal. `None` if that changes nothing.
     /// Both have the type `definition` of this schema. List items are paired by position.
     ///
-    /// Reads only the fields that can contain a quantity, and makes at most one copy.
+    /// Reads only the fields that can contain such a value, and makes at most one copy.
     pub fn with_notation_of(&self, definition: &Definition, value: &Value, other: &Value) -> Option<Value> {
-        let types = self.has_quantities.get_or_init(|| find_quantities(&self.definitions));
+        let types = self.has_notations.get_or_init(|| find_notations(&self.definitions));
         let mut walk = Walk { schema: self, types, root: value, path: Vec::new(), copy: None };
         walk.definition(definition, value, other);
         walk.copy
     }
 }
 
-/// A search for equal quantities with different notations.
+/// A search for equal values with different notations.
 struct Walk<'a> {
     schema: &'a Schema,
-    /// The result of [`find_quantities`].
+    /// The result of [`find_notations`].
     types: &'a [bool],
     root: &'a Value,
     /// The current position in `root`.
@@ -46,13 +49,28 @@ impl<'a> Walk<'a> {
         if definition.scalar == Some(Scalar::Quantity) {
             let amount = |text: &Value| text.as_str()?.parse::<Quantity>().ok();
             if value != other && amount(value).is_some_and(|own| amount(other) == Some(own)) {
-                self.replace(other);
+                self.place().clone_from(other);
             }
             return;
         }
+        if value.is_object() && other.is_object() {
+            self.align_zeros(definition, value, other);
+        }
         for (name, own) in value.as_object().into_iter().flatten() {
-            if let Some(field) = definition.field(name).filter(|field| has_quantities(field, self.types)) {
+            if let Some(field) = definition.field(name).filter(|field| has_notations(field, self.types)) {
                 self.enter(Step::Name(name), field, own, &other[name.as_str()]);
+            }
+        }
+    }
+
+    /// Adds the zeros that only the struct `other` has, and removes those that it lacks.
+    fn align_zeros(&mut self, definition: &Definition, value: &Value, other: &Value) {
+        let is_zero = |value: &Value| value == "" || value == 0 || value == false;
+        for (name, _) in definition.fields().filter(|(_, field)| writes_zero(field)) {
+            match (value.get(name), other.get(name)) {
+                (None, Some(zero)) if is_zero(zero) => self.place()[name] = zero.clone(),
+                (Some(zero), None) if is_zero(zero) => drop(crate::value::remove(self.place(), &[name])),
+                _ => {}
             }
         }
     }
@@ -77,8 +95,8 @@ impl<'a> Walk<'a> {
         self.path.pop();
     }
 
-    /// Sets the quantity at the current position of the copy.
-    fn replace(&mut self, text: &Value) {
+    /// The current position in the copy.
+    fn place(&mut self) -> &mut Value {
         let root = self.root;
         let mut place = self.copy.get_or_insert_with(|| root.clone());
         for step in &self.path {
@@ -87,19 +105,19 @@ impl<'a> Walk<'a> {
                 Step::Index(index) => &mut place[index],
             };
         }
-        place.clone_from(text);
+        place
     }
 }
 
-/// For each definition, true if it is a quantity or contains one at any depth. Types can be recursive, so the search repeats until
-/// it finds no more.
-fn find_quantities(definitions: &[Definition]) -> Vec<bool> {
+/// For each definition, true if it has several notations, or a field at any depth has. Types can be recursive, so the search repeats
+/// until it finds no more.
+fn find_notations(definitions: &[Definition]) -> Vec<bool> {
     let mut found = vec![false; definitions.len()];
     loop {
         let is_found = |definition: &Definition| {
             definition.scalar == Some(Scalar::Quantity)
                 || (&*definition.name != WITH_DIVISOR
-                    && definition.fields().any(|(_, field)| has_quantities(field, &found)))
+                    && definition.fields().any(|(_, field)| writes_zero(field) || has_notations(field, &found)))
         };
         let next: Vec<bool> = definitions.iter().map(is_found).collect();
         if next == found {
@@ -109,10 +127,17 @@ fn find_quantities(definitions: &[Definition]) -> Vec<bool> {
     }
 }
 
-fn has_quantities(field: &Field, types: &[bool]) -> bool {
+/// True for a text, number or boolean that Go reads as zero if it is absent, and then writes.
+fn writes_zero(field: &Field) -> bool {
+    field.written
+        && !field.pointer
+        && matches!(field.shape, Shape::String | Shape::Boolean | Shape::Int32 | Shape::Int64)
+}
+
+fn has_notations(field: &Field, types: &[bool]) -> bool {
     match &field.shape {
         Shape::Ref(index) => types[usize::from(*index)],
-        Shape::List(item) | Shape::Map(item) => has_quantities(item, types),
+        Shape::List(item) | Shape::Map(item) => has_notations(item, types),
         _ => false,
     }
 }

@@ -443,6 +443,16 @@ async fn new_unrecognized_formats_get_a_warning() {
 }
 
 #[tokio::test]
+async fn duplicate_fields_are_reported_before_the_sorted_unknown_ones() {
+    let body = r#"{"apiVersion": "example.com/v1", "kind": "Hat", "metadata": {"name": "a"}, "spec": {"z": 1, "a": 1, "a": 2}}"#;
+    let reply = Server::with_hats().await.send(Method::POST, HATS, &[], body).await;
+    assert_eq!(
+        reply.warnings,
+        [r#"duplicate field "spec.a""#, r#"unknown field "spec.a""#, r#"unknown field "spec.z""#]
+    );
+}
+
+#[tokio::test]
 async fn an_object_needs_its_kind_and_version() {
     let server = Server::with_hats().await;
     let created = server.post(HATS, &hat("a", json!({}))).await.expect(201);

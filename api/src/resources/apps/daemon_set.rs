@@ -38,6 +38,10 @@ impl Strategy for DaemonSet {
 
     fn default(&self, object: &mut Value) {
         default_template(object);
+        // Already set here, so that it gets an owner, as in kube-apiserver.
+        if annotation(object, TEMPLATE_GENERATION).is_none() {
+            meta::set_annotation(object, TEMPLATE_GENERATION, "0");
+        }
         if let Some(status) = existing_mut(object, "status") {
             SCHEDULED.iter().for_each(|key| default_absent(status, key, 0));
         }
