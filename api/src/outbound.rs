@@ -81,6 +81,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// True if the connection broke, or the server has responded with 429 or 5xx.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Self::Status(code) => code.is_server_error() || *code == StatusCode::TOO_MANY_REQUESTS,
+            Self::Tls(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+            Self::Http(_) => true,
+            _ => false,
+        }
+    }
+
     /// True if the server has responded with success, but with more bytes than the caller allows.
     pub(crate) fn is_too_large(&self) -> bool {
         match self {

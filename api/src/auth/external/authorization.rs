@@ -13,8 +13,11 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::time::Instant;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// Pauses between the attempts of a call; about those of kube-apiserver.
+const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
 /// Requirements of a field selector in a review; each takes about 1 KiB while the call waits. Further ones are left out, so the
@@ -218,7 +221,7 @@ impl Webhook {
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
         }
-        let status = match self.remote.review(&review, self.timeout).await {
+        let status = match self.call(&review).await {
             Ok(status) => status,
             // Deny regardless of the failure policy. Many webhooks echo the request, so a client could bypass a denial with a
             // selector that makes the response too large.
@@ -234,6 +237,22 @@ impl Webhook {
         let lifetime = if allows == Some(true) { self.allowed_time } else { self.other_time };
         self.cache.put(&review, opinion.clone(), opinion.reason.len(), lifetime);
         Ok(opinion)
+    }
+
+    /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
+    /// could repeat a request until a single call fails.
+    async fn call(&self, review: &str) -> Result<Value, crate::outbound::Error> {
+        let deadline = Instant::now() + self.timeout;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
+        loop {
+            match (self.remote.review(review, remaining()).await, pauses.next()) {
+                (Err(error), Some(pause)) if !self.denies_on_failure && error.is_transient() && pause < remaining() => {
+                    tokio::time::sleep(pause).await;
+                }
+                (outcome, _) => return outcome,
+            }
+        }
     }
 }
 
