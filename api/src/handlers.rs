@@ -19,6 +19,7 @@ mod list;
 mod list_body;
 mod list_frames;
 mod log;
+mod machine_reads;
 pub mod negotiate;
 mod pace;
 mod partial;

@@ -3,7 +3,7 @@
 
 use crate::registry::{Cx, Kind, Registry};
 use crate::resources::core::persistent_volume::{source_types, storage_class};
-use api_machinery::machines::{self, PROVISIONER};
+use api_machinery::machines::PROVISIONER;
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
 use api_storage::ReadRevision;
@@ -41,10 +41,9 @@ pub(super) fn update(kind: &Kind, cx: &Cx<'_>, new: &Value, old: &Value) -> Resu
     touch(kind, cx, new)
 }
 
-/// The node of the machine that writes a volume; `None` for other users and kinds. The role is bound to the group, so a member
-/// with another name is limited too: its node is empty, and owns no volume.
+/// The node of the machine that writes a volume; `None` for other users and kinds.
 fn node_of<'a>(kind: &Kind, cx: &Cx<'a>) -> Option<&'a str> {
-    let node = cx.user.name.strip_prefix(machines::USER_PREFIX).or(cx.user.in_group(machines::GROUP).then_some(""))?;
+    let node = cx.user.node_of_machine()?;
     (kind.info.group.is_empty() && kind.info.resource == "persistentvolumes").then_some(node)
 }
 

@@ -1,5 +1,6 @@
 //! The user of a request, and the well-known user and group names.
 
+use api_machinery::machines;
 use std::collections::BTreeMap;
 
 /// The group of all authenticated users.
@@ -65,5 +66,11 @@ impl UserInfo {
 
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|own| own == group)
+    }
+
+    /// The node that a machine is limited to; `None` for other users. The role of machines is bound to their group, so a member
+    /// with another name is limited too: its node is empty, and owns nothing.
+    pub(crate) fn node_of_machine(&self) -> Option<&str> {
+        self.name.strip_prefix(machines::USER_PREFIX).or(self.in_group(machines::GROUP).then_some(""))
     }
 }

@@ -7,7 +7,7 @@ use crate::http::Body;
 use crate::registry::{Object, subresource};
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
-use api_storage::ReadRevision;
+use api_storage::{Predicate, ReadRevision};
 
 impl Call<'_> {
     pub(super) async fn get(&self) -> Result<Response<Body>, Status> {
@@ -21,6 +21,10 @@ impl Call<'_> {
         };
         let read = self.kind.store()?.get(self.scope(), self.name(), revision).await;
         let stored = read.map_err(|error| self.kind.status(&error, self.name()))?;
+        if !self.restrict_for_machine(Predicate::everything()).matches(&stored) {
+            let why = "a machine can only read the claims and local volumes of its own node";
+            return Err(Status::forbidden(self.kind.resource(), self.name(), why));
+        }
         let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
         let is_converted = output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty();

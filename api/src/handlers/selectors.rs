@@ -27,8 +27,13 @@ impl Call<'_> {
         Ok(Predicate::fields(FieldSelector::of(own.collect())))
     }
 
-    /// The request's other selectors. A name in the path of a watch selects that object.
+    /// The request's other selectors, and the restriction of a machine to its node.
     pub(super) fn predicate(&self) -> Result<Predicate, Status> {
+        Ok(self.restrict_for_machine(self.requested_predicate()?))
+    }
+
+    /// A name in the path of a watch selects that object.
+    fn requested_predicate(&self) -> Result<Predicate, Status> {
         let query = self.query();
         let labels = match query.get("labelSelector") {
             Some(text) if !text.is_empty() => LabelSelector::parse(text).map_err(Status::bad_request)?,

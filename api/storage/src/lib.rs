@@ -45,7 +45,7 @@ pub use options::{
     Change, Fields, ListOptions, ListPage, ListRevision, NewObject, Outcome, Preconditions, ReadRevision, Updated,
     WatchOptions, WatchStart,
 };
-pub use predicate::Predicate;
+pub use predicate::{DerivedField, Predicate};
 pub use resource::Resource;
 pub use resource_store::{Companion, Edit, Encoded, Members, Reencrypted, ResourceStore};
 pub use storage::Storage;

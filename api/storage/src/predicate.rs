@@ -1,13 +1,22 @@
 //! Label and field selectors, evaluated on the header of a stored object without parsing its JSON.
+//! The server can add one condition on a value that the header lacks.
 
 use crate::stored::Stored;
 use api_machinery::selector::{FieldSelector, LabelSelector};
+use bytes::Bytes;
+
+/// Cost of a [`DerivedField`] in conditions. Its first use for an object can scan the JSON.
+const DERIVED_CONDITIONS: usize = 64;
+
+/// Computes a value from an object. Every watch calls it, so it must keep its result with [`Stored::encoded`].
+pub type DerivedField = fn(&Stored) -> Bytes;
 
 #[derive(Clone, Debug, Default)]
 pub struct Predicate {
     labels: Option<LabelSelector>,
     fields: Option<FieldSelector>,
     namespace: Option<Box<str>>,
+    derived: Option<(DerivedField, Box<str>)>,
 }
 
 impl Predicate {
@@ -22,6 +31,7 @@ impl Predicate {
             labels: Some(labels).filter(|labels| !labels.is_everything()),
             fields: Some(fields).filter(|fields| !fields.is_everything()),
             namespace: None,
+            derived: None,
         }
     }
 
@@ -33,15 +43,22 @@ impl Predicate {
         Self::new(LabelSelector::everything(), fields)
     }
 
+    /// Also requires that `field` has this value. An empty value matches no object.
+    #[must_use]
+    pub fn with_derived(self, field: DerivedField, value: &str) -> Self {
+        Self { derived: Some((field, value.into())), ..self }
+    }
+
     /// True if every object matches.
     pub fn matches_all(&self) -> bool {
-        self.labels.is_none() && self.fields.is_none() && self.namespace.is_none()
+        self.labels.is_none() && self.fields.is_none() && self.namespace.is_none() && self.derived.is_none()
     }
 
     /// Number of conditions, which is the cost of matching an object.
     pub fn conditions(&self) -> usize {
         let labels = self.labels.as_ref().map_or(0, |labels| labels.requirements().len());
-        labels + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
+        let derived = if self.derived.is_some() { DERIVED_CONDITIONS } else { 0 };
+        labels + derived + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
     }
 
     /// Approximate memory that the selectors occupy.
@@ -54,6 +71,7 @@ impl Predicate {
         self.namespace.as_deref().is_none_or(|namespace| object.namespace() == Some(namespace))
             && self.fields.as_ref().is_none_or(|fields| fields.matches_bytes(|name| object.field_bytes(name)))
             && self.labels.as_ref().is_none_or(|labels| labels.matches(|key| object.label(key)))
+            && self.derived.as_ref().is_none_or(|(field, value)| !value.is_empty() && field(object) == value.as_bytes())
     }
 
     /// The only value that the field selector allows for `field`, if there is one.

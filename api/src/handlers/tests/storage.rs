@@ -1,6 +1,7 @@
 //! Protection of storage that is in use, and larger claims.
 
 use super::Server;
+use super::watches::Events;
 use crate::auth::UserInfo;
 use api_machinery::machines::PROVISIONER;
 use serde_json::{Value, json};
@@ -128,4 +129,42 @@ async fn a_machine_creates_volumes_only_for_unbound_claims_of_its_provisioner() 
     let binding = json!({"spec": {"volumeName": waiting["metadata"]["name"]}});
     server.patch(&format!("{CLAIMS}/waiting"), "merge-patch", &binding).await.expect(200);
     server.post(VOLUMES, &waiting).await.expect(409);
+}
+
+#[tokio::test]
+async fn a_machine_reads_only_the_claims_and_volumes_of_its_node() {
+    let mut server = Server::start().await;
+    let mut volume = request_volume(&server, "own", PROVISIONER).await;
+    volume["metadata"]["name"] = json!("own");
+    server.post(VOLUMES, &volume).await.expect(201);
+    volume["metadata"] = json!({"name": "foreign"});
+    server.post(VOLUMES, &volume).await.expect(201);
+    server.post(CLAIMS, &claim("foreign", "own")).await.expect(201);
+    for (user, visible) in [("raftsman:machine:x", &["own"][..]), ("raftsman:machine:y", &[]), ("jane", &[])] {
+        server.user = Arc::new(UserInfo::new(user, ["raftsman:machines"]));
+        for path in [CLAIMS, VOLUMES] {
+            let list = server.get(path).await.expect(200);
+            let names = list["items"].as_array().unwrap().iter().map(api_machinery::meta::name);
+            assert_eq!(Vec::from_iter(names), visible, "{user} {path}");
+            for name in ["own", "foreign"] {
+                server.get(&format!("{path}/{name}")).await.expect(if visible.contains(&name) { 200 } else { 403 });
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_machine_watches_a_claim_only_while_its_node_is_selected() {
+    let mut server = Server::start().await;
+    server.post(CLAIMS, &claim("foreign", "x")).await.expect(201);
+    server.post(CLAIMS, &claim("moved", "x")).await.expect(201);
+    let administrator = std::mem::replace(&mut server.user, machine());
+    let mut events = Events::open(&server, &format!("{CLAIMS}?watch=1"), "application/json").await;
+    server.user = administrator;
+    for (node, wanted) in [("x", "ADDED"), ("y", "DELETED")] {
+        let patch = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": node}}});
+        server.patch(&format!("{CLAIMS}/moved"), "merge-patch", &patch).await.expect(200);
+        let event = events.next().await.unwrap();
+        assert_eq!([&event["type"], &event["object"]["metadata"]["name"]], [wanted, "moved"]);
+    }
 }

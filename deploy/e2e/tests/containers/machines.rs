@@ -174,7 +174,10 @@ impl Machines {
         self.near.until(&format!("cat {storage}/*/file"), "kept\n")?;
         let machine = |node| format!("kubectl --as raftsman:machine:{node} --as-group raftsman:machines");
         let changed = |edit| format!("kubectl get pv -o yaml | sed '{edit}'");
-        self.fails(&format!("{} delete pv --all --wait=false", machine("far")), "volumes of its own node")?;
+        self.fails(
+            &format!("{} delete $(kubectl get pv -o name) --wait=false", machine("far")),
+            "volumes of its own node",
+        )?;
         self.fails(
             &format!("{} | {} create -f -", changed("s/near/far/"), machine("far")),
             "claims that wait on its node",
