@@ -134,3 +134,19 @@ async fn the_deletion_of_a_pod_is_declared_to_return_it() {
         assert!(references[0].ends_with(kind), "{path}: {references:?}");
     }
 }
+
+#[tokio::test]
+async fn defaults_and_enums_of_a_definition_may_have_any_type() {
+    let all = crate::resources::TABLE.iter().map(|strategy| strategy.info());
+    let served = all.filter(|info| info.kind == "CustomResourceDefinition").map(|info| Arc::new(info.into()));
+    let openapi = OpenApi::of(Schema::built_in(), served);
+    for (url, schemas) in
+        [("/openapi/v2", "/definitions"), ("/openapi/v3/apis/apiextensions.k8s.io/v1", "/components/schemas")]
+    {
+        let document = json(get(&openapi, url, &HeaderMap::new())).await;
+        let schemas = document.pointer(schemas).expect("schemas");
+        let any = &schemas["io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON"];
+        assert!(any.is_object() && any.get("type").is_none(), "{url}: {any}");
+        assert_eq!(schemas["io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1"]["type"], "object");
+    }
+}

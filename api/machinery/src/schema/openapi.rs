@@ -11,6 +11,9 @@ use super::{Definition, Field, Scalar, Schema, Shape};
 
 const PREFIX: &str = "#/components/schemas/";
 
+/// The type of `default`, `enum` and `example` in the schema of a custom kind. The other free-form types are published as objects.
+const ANY_JSON_VALUE: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON";
+
 /// The reference to a definition's schema.
 pub fn reference(name: &str) -> Value {
     json!({ "$ref": format!("{PREFIX}{name}") })
@@ -68,8 +71,8 @@ pub fn of(schema: &Schema, definition: &Definition) -> Value {
                 json!({"format": "int-or-string", "oneOf": [{"type": "integer"}, {"type": "string"}]})
             }
             Scalar::Time | Scalar::MicroTime => json!({"type": "string", "format": "date-time"}),
-            Scalar::Any => json!({"type": "object"}),
-            Scalar::SchemaOrArray | Scalar::SchemaOrBoolean | Scalar::SchemaOrStrings => json!({}),
+            Scalar::Any if &*definition.name != ANY_JSON_VALUE => json!({"type": "object"}),
+            Scalar::Any | Scalar::SchemaOrArray | Scalar::SchemaOrBoolean | Scalar::SchemaOrStrings => json!({}),
         };
     }
     let mut out = Map::new();
