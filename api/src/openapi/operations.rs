@@ -44,6 +44,21 @@ pub(super) const WRITE: &[&str] = &["dryRun", "fieldManager", "fieldValidation"]
 pub(super) const PATCH: &[&str] = &["dryRun", "fieldManager", "fieldValidation", "force"];
 /// Parameters of DELETE.
 pub(super) const DELETE: &[&str] = &["dryRun", "gracePeriodSeconds", "orphanDependents", "propagationPolicy"];
+/// Parameters of DELETE on a collection.
+pub(super) const DELETE_COLLECTION: &[&str] = &[
+    "continue",
+    "dryRun",
+    "fieldSelector",
+    "gracePeriodSeconds",
+    "labelSelector",
+    "limit",
+    "orphanDependents",
+    "propagationPolicy",
+    "resourceVersion",
+    "resourceVersionMatch",
+    "sendInitialEvents",
+    "timeoutSeconds",
+];
 /// Parameters of a container's log.
 pub(super) const LOG: &[&str] = &[
     "container",
@@ -87,6 +102,9 @@ impl Operation<'_> {
         if matches!(self.action, "post" | "put" | "patch") {
             replies.insert("201".into(), replies["200"].clone());
             replies["201"]["description"] = "Created".into();
+        }
+        if self.action == "delete" {
+            replies.insert("202".into(), json!({"description": "Accepted", "content": content}));
         }
         replies.insert("401".into(), json!({"description": "Unauthorized"}));
         let mut value = json!({

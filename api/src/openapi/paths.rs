@@ -1,7 +1,9 @@
 //! The document of a group and version: a path item for each collection, object and subresource that is served.
 
 use super::custom::{self, Dialect, LIST_META};
-use super::operations::{DELETE, LIST, LOG, Operation, PATCH, WRITE, connect, parameter, path_parameter};
+use super::operations::{
+    DELETE, DELETE_COLLECTION, LIST, LOG, Operation, PATCH, WRITE, connect, parameter, path_parameter,
+};
 use crate::registry::Info;
 use api_machinery::schema::{Schema, openapi};
 use api_machinery::structural::OBJECT_META;
@@ -69,7 +71,7 @@ impl<'a> Builder<'a> {
         for (verb, method, action, body, reply, parameters) in [
             ("list", "get", "list", None, list.unwrap_or(own), LIST),
             ("create", "post", "post", Some(own), own, WRITE),
-            ("deletecollection", "delete", "deletecollection", Some(DELETE_OPTIONS), STATUS, DELETE),
+            ("deletecollection", "delete", "deletecollection", Some(DELETE_OPTIONS), STATUS, DELETE_COLLECTION),
         ] {
             if info.verbs.contains(&verb) {
                 let id = id(if verb == "deletecollection" { "deleteCollection" } else { verb }, "");
@@ -203,7 +205,7 @@ fn capitalized(word: &str) -> String {
 /// All documented query parameters, for tests.
 #[cfg(test)]
 pub(super) fn all_parameters() -> impl Iterator<Item = &'static str> {
-    [LIST, WRITE, PATCH, DELETE, LOG].into_iter().flatten().copied().filter(|name| {
+    [LIST, WRITE, PATCH, DELETE, DELETE_COLLECTION, LOG].into_iter().flatten().copied().filter(|name| {
         assert!(parameter(name)["schema"]["type"].is_string());
         true
     })

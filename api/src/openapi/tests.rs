@@ -150,3 +150,20 @@ async fn defaults_and_enums_of_a_definition_may_have_any_type() {
         assert_eq!(schemas["io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1"]["type"], "object");
     }
 }
+
+#[tokio::test]
+async fn the_deletion_of_a_collection_declares_its_selectors() {
+    let document = json(get(&openapi(), "/openapi/v3/api/v1", &HeaderMap::new())).await;
+    let parameters = &document["paths"]["/api/v1/namespaces/{namespace}/pods"]["delete"]["parameters"];
+    for name in ["labelSelector", "fieldSelector", "propagationPolicy"] {
+        assert!(parameters.as_array().expect("a list").iter().any(|parameter| parameter["name"] == name), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_deletion_of_an_object_declares_the_status_202() {
+    let document = json(get(&openapi(), "/openapi/v3/api/v1", &HeaderMap::new())).await;
+    let responses = &document["paths"]["/api/v1/namespaces/{namespace}/pods/{name}"]["delete"]["responses"];
+    assert_eq!(responses["202"]["description"], "Accepted");
+    assert_eq!(responses["202"]["content"], responses["200"]["content"]);
+}
