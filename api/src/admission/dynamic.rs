@@ -137,7 +137,7 @@ impl Request<'_> {
                     calls.push(hook.validate(view, index));
                 }
             }
-            join_all(calls).await.into_iter().collect()
+            join_all(calls).await.into_iter().try_for_each(|(outcome, _memory)| outcome)
         }
         .boxed()
     }

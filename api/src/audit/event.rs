@@ -195,16 +195,20 @@ impl Event {
         fill(&mut target.resource_version, meta::resource_version(object));
     }
 
-    /// Sets the status of the response, which can quote the request several times.
+    /// Sets the status of the response, which can quote the request several times. A webhook chooses all parts of its denial.
     pub(super) fn set_status(&mut self, mut status: Status) {
         cut(&mut status.message, if self.is_unauthenticated { UNAUTHENTICATED_BYTES_MAX } else { MESSAGE_BYTES_MAX });
+        cut(&mut status.reason, NAME_BYTES_MAX);
         if let Some(details) = &mut status.details {
-            cut(&mut details.name, NAME_BYTES_MAX);
+            for text in [&mut details.name, &mut details.group, &mut details.kind, &mut details.uid] {
+                cut(text, NAME_BYTES_MAX);
+            }
             let mut bytes = 0;
             details.causes.retain(|cause| {
-                bytes += cause.message.len() + cause.field.len();
+                bytes += size_of_val(cause) + cause.reason.len() + cause.message.len() + cause.field.len();
                 bytes <= MESSAGE_BYTES_MAX
             });
+            details.causes.shrink_to_fit();
         }
         self.status = Some(status);
     }

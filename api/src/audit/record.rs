@@ -21,6 +21,11 @@ use std::sync::{Arc, OnceLock};
 
 /// Annotation of events whose object is missing because it was too large or could not be decoded.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
+/// Annotations from all calls of one webhook for one request. Further ones are dropped.
+const WEBHOOK_ANNOTATIONS_MAX: usize = 256;
+/// Length of their values. Further values are cut at [`SHORT_ANNOTATION_BYTES`], so that long ones cannot hide short ones.
+const WEBHOOK_ANNOTATIONS_BYTES_MAX: usize = 2 * ANNOTATION_BYTES_MAX;
+const SHORT_ANNOTATION_BYTES: usize = 256;
 
 /// The event of a request. If nothing else has finished it, the last event is written when the record is dropped: at the end of
 /// a stream, or when a client has disconnected.
@@ -85,6 +90,19 @@ impl Record {
         let mut value: String = value.into();
         cut(&mut value, ANNOTATION_BYTES_MAX);
         self.event.lock().annotations.entry(key.into()).or_insert(value);
+    }
+
+    /// As [`Self::annotate`], for a key that a webhook has chosen. All keys of that webhook begin with `prefix`.
+    pub(crate) fn annotate_for_webhook(&self, prefix: &str, key: String, mut value: String) {
+        let (count, bytes) = {
+            let event = self.event.lock();
+            let own = event.annotations.iter().filter(|(key, _)| key.starts_with(prefix));
+            own.fold((0, 0), |(count, bytes), (_, value)| (count + 1, bytes + value.len()))
+        };
+        if count < WEBHOOK_ANNOTATIONS_MAX {
+            cut(&mut value, WEBHOOK_ANNOTATIONS_BYTES_MAX.saturating_sub(bytes).max(SHORT_ANNOTATION_BYTES));
+            self.annotate(key, value);
+        }
     }
 
     /// True if the event may reveal the content of the request.

@@ -35,6 +35,7 @@ mod subresources;
 mod typed_size;
 mod views;
 mod watches;
+mod webhook_memory;
 mod webhook_turns;
 mod webhooks;
 mod writes;

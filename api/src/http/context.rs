@@ -5,6 +5,7 @@ use crate::audit::Record;
 use crate::auth::UserInfo;
 use crate::fairness::ReleasableSeats;
 use crate::filters::request_info::RequestInfo;
+use crate::filters::warnings::TOTAL_CHARS_MAX;
 use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Snapshot;
@@ -15,6 +16,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Warnings that are kept for one response; further ones are dropped. The headers can hold fewer.
 pub(crate) const WARNINGS_MAX: usize = 1_000;
+/// Further warnings are also dropped once the kept ones have this length. A webhook can return megabytes for each call.
+const WARNINGS_BYTES_MAX: usize = 128 * 1024;
 
 /// The parsed target and the user of a request, and the warnings for its response.
 #[derive(Debug)]
@@ -95,9 +98,16 @@ impl RequestContext {
     /// Adds a `Warning` header to the response, unless it has the same one already. Has no effect after the headers are
     /// built.
     pub fn warn(&self, text: impl Into<String>) {
-        let text = text.into();
+        let mut text: String = text.into();
+        // One character too many is kept, so that the filter still shortens all warnings.
+        if let Some((end, _)) = text.char_indices().nth(TOTAL_CHARS_MAX + 1) {
+            text.truncate(end);
+            text.shrink_to_fit();
+        }
         let mut warnings = self.warnings.lock();
-        if !text.is_empty() && warnings.len() < WARNINGS_MAX && !warnings.contains(&text) {
+        let has_capacity =
+            warnings.len() < WARNINGS_MAX && warnings.iter().map(String::len).sum::<usize>() < WARNINGS_BYTES_MAX;
+        if !text.is_empty() && has_capacity && !warnings.contains(&text) {
             warnings.push(text);
         }
     }

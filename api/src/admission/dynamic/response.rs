@@ -89,10 +89,13 @@ impl Response {
         for warning in items_at(&self.fields, &["warnings"]).iter().filter_map(Value::as_str).take(NOTES_MAX) {
             request.http.warn(warning);
         }
-        for (key, value) in map_at(&self.fields, &["auditAnnotations"]).into_iter().flatten().take(NOTES_MAX) {
-            let key = format!("{webhook}/{key}");
-            if is_qualified_name(&key).is_empty() {
-                request.annotate(|| (key, value.as_str().unwrap_or_default().to_owned()));
+        if let Some(audit) = &request.http.audit {
+            let prefix = format!("{webhook}/");
+            for (key, value) in map_at(&self.fields, &["auditAnnotations"]).into_iter().flatten().take(NOTES_MAX) {
+                let key = format!("{prefix}{key}");
+                if is_qualified_name(&key).is_empty() {
+                    audit.annotate_for_webhook(&prefix, key, value.as_str().unwrap_or_default().to_owned());
+                }
             }
         }
         if self.fields["allowed"] == true { Ok(self.patch) } else { Err(denial(webhook, &self.fields["status"])) }

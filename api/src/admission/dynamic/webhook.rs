@@ -8,6 +8,7 @@ use super::response::{Failure, Response};
 use super::view::View;
 use crate::admission::webhook_users::Users;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
+use crate::registry::memory::Reserved;
 use crate::{fairness, metrics, outbound};
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, str_or_empty};
@@ -107,8 +108,15 @@ impl Webhook {
         }
     }
 
-    pub(super) async fn validate(&self, view: View<'_>, index: usize) -> Result<(), Status> {
-        self.call(&view, (0, index)).await.map(drop)
+    /// An error comes with a reservation of its memory, because it waits for the other validating webhooks.
+    pub(super) async fn validate(&self, view: View<'_>, index: usize) -> (Result<(), Status>, Option<Reserved>) {
+        let Err(status) = self.call(&view, (0, index)).await else { return (Ok(()), None) };
+        let causes_bytes = status.details.as_ref().map_or(0, |details| size_of_val(details.causes.as_slice()));
+        let request = view.request;
+        match request.registry.memory().reserve(request.cx.user.owner(), status.to_json().len() + causes_bytes) {
+            Ok(memory) => (Err(status), Some(memory)),
+            Err(overloaded) => (Err(overloaded), None),
+        }
     }
 
     /// Returns the object if the webhook has patched it.
