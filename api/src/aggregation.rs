@@ -8,7 +8,6 @@ mod monitor;
 pub(crate) mod proxy;
 
 use crate::config::FrontProxy;
-use crate::filters::request_info::RequestInfo;
 use crate::follow::follow;
 use crate::registry::{Kind, Registry};
 use crate::resources::metrics;
@@ -48,12 +47,26 @@ pub(crate) struct Extension {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Findings {
     pub(crate) is_available: bool,
-    /// In the format of aggregated discovery.
-    pub(crate) resources: Option<Vec<Value>>,
+    /// A JSON list in the format of aggregated discovery. Decoded, it could take more than 100 MB.
+    pub(crate) resources: Option<Arc<str>>,
     pub(crate) openapi: Option<openapi::Document>,
 }
 
+/// The part of an [`Extension`] that is needed to forward a request.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) group: String,
+    pub(crate) version: String,
+    client: Arc<outbound::Client>,
+    is_available: bool,
+}
+
 impl Extension {
+    pub(crate) fn route(&self) -> Route {
+        let (group, version) = (self.group.clone(), self.version.clone());
+        Route { group, version, client: Arc::clone(&self.client), is_available: self.findings.is_available }
+    }
+
     /// `apis/GROUP/VERSION`
     pub(crate) fn path(&self) -> String {
         format!("apis/{}/{}", self.group, self.version)
@@ -72,13 +85,6 @@ impl Extensions {
     /// The extensions in effect. While a metrics-server is unavailable, the built-in metrics API serves in its place.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Extension> {
         self.0.values().map(|one| &**one).filter(|one| one.group != metrics::GROUP || one.is_current())
-    }
-
-    /// The extension that serves the path of a request.
-    pub(crate) fn route(&self, info: &RequestInfo) -> Option<&Extension> {
-        let mut segments = info.path().strip_prefix("/apis/")?.split('/');
-        let (group, version) = (segments.next()?, segments.next()?);
-        self.iter().find(|one| one.group == group && one.version == version)
     }
 
     /// True if the local kinds of a group version are left out of discovery and OpenAPI.

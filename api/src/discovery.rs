@@ -107,7 +107,7 @@ impl Discovery {
             .into_iter()
             .map(|path| {
                 let document = aggregated::document(&groups, path == "/api");
-                (path, Document::new(document.to_string().into(), aggregated_type.clone()))
+                (path, Document::new(document.into(), aggregated_type.clone()))
             })
             .collect();
         Self { legacy, aggregated }

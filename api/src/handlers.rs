@@ -134,10 +134,10 @@ impl Handlers {
             if let Err(status) = self.registry.load_definitions().boxed().await {
                 return reject(info.query(), &head.headers, &status);
             }
-            cx.renew_snapshot(&self.registry);
+            cx.renew_routes(&self.registry);
         }
         let Some(kind) = cx.kind(&self.registry) else {
-            let known = cx.snapshot(&self.registry).kinds().iter().any(|kind| kind.info.group == info.group());
+            let known = cx.routes(&self.registry).kinds().iter().any(|kind| kind.info.group == info.group());
             return if known {
                 reject(info.query(), &head.headers, &Status::unknown_resource())
             } else {

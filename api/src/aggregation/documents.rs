@@ -5,6 +5,7 @@ use api_machinery::codec;
 use api_machinery::value::{items_at, str_or_empty};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A discovery document with more resources is invalid. Adapters of custom metrics have one per metric and kind.
 const RESOURCES_MAX: usize = 50_000;
@@ -15,8 +16,8 @@ fn decode(document: &[u8]) -> Option<Value> {
     codec::decode_within(document, DECODED_BYTES_MAX).ok().map(|decoded| decoded.value)
 }
 
-/// Converts an APIResourceList to the resources of aggregated discovery; `None` if it is invalid.
-pub(super) fn resources(document: &[u8]) -> Option<Vec<Value>> {
+/// Converts an APIResourceList to the encoded resources of aggregated discovery; `None` if it is invalid.
+pub(super) fn resources(document: &[u8]) -> Option<Arc<str>> {
     let list = decode(document)?;
     let listed = Some(items_at(&list, &["resources"])).filter(|listed| listed.len() <= RESOURCES_MAX)?;
     let mut resources: BTreeMap<&str, Value> = BTreeMap::new();
@@ -42,7 +43,7 @@ pub(super) fn resources(document: &[u8]) -> Option<Vec<Value>> {
             resource["subresources"].as_array_mut()?.push(entry);
         }
     }
-    Some(resources.into_values().collect())
+    Some(resources.into_values().collect::<Value>().to_string().into())
 }
 
 /// An OpenAPI v3 document without the paths of other group versions. `None` if it refers to a missing schema, for which kubectl
@@ -68,7 +69,7 @@ mod tests {
     #[test]
     fn subresources_are_moved_into_their_resource_and_wrong_types_are_dropped() {
         let list = br#"{"resources": [{"name": "a/status", "kind": "A", "verbs": ["get"]}, {"name": "a", "kind": "A", "verbs": [1, "list"]}]}"#;
-        let found = resources(list).unwrap();
+        let found: Vec<Value> = serde_json::from_str(&resources(list).unwrap()).unwrap();
         assert_eq!((found.len(), &found[0]["verbs"]), (1, &json!(["list"])));
         assert_eq!(found[0]["subresources"][0]["subresource"], "status");
         assert_eq!(resources(b"<html>"), None);

@@ -73,7 +73,8 @@ impl Monitor {
             findings.is_available = discovery.is_ok();
             let availability = match discovery {
                 Ok(document) => {
-                    findings.resources = documents::resources(&document);
+                    let convert = move || documents::resources(&document);
+                    findings.resources = tokio::task::spawn_blocking(convert).await.ok().flatten();
                     Availability { status: "True", reason: "Passed", message: "all checks passed".into() }
                 }
                 Err(error) => self.explain(&error).await,

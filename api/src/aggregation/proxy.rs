@@ -1,7 +1,7 @@
 //! Forwards an authorized request to an extension API server. Headers name the user, and the extension trusts them because of the
 //! front-proxy certificate.
 
-use super::Extension;
+use super::Route;
 use crate::auth::UserInfo;
 use crate::filters::body_limit;
 use crate::http::query::escape;
@@ -19,13 +19,13 @@ pub(crate) const GROUP: &str = "X-Remote-Group";
 pub(crate) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 
 pub(crate) async fn serve(
-    extension: &Extension,
+    extension: &Route,
     registry: &Registry,
     cx: &RequestContext,
     head: &Parts,
     body: RequestBody,
 ) -> Result<Response<Body>, Status> {
-    if !extension.findings.is_available {
+    if !extension.is_available {
         return Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
     }
     let mut request = forward::request(cx, head, cx.info.path())?;

@@ -6,28 +6,28 @@ use serde_json::{Value, json};
 
 pub(super) const MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// The document of the core group or of all others.
-pub(super) fn document(groups: &[Group], core: bool) -> Value {
-    let items: Vec<Value> = groups.iter().filter(|group| group.name.is_empty() == core).map(item).collect();
-    json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items})
+/// The JSON document of the core group or of all others. It is joined as text, because the resources of extensions are encoded already.
+pub(super) fn document(groups: &[Group], core: bool) -> String {
+    let items = groups.iter().filter(|group| group.name.is_empty() == core).map(item).collect::<Vec<_>>().join(",");
+    format!(
+        r#"{{"apiVersion":"apidiscovery.k8s.io/v2","items":[{items}],"kind":"APIGroupDiscoveryList","metadata":{{}}}}"#
+    )
 }
 
-fn item(group: &Group) -> Value {
-    let versions: Vec<Value> = group
-        .versions
-        .iter()
-        .map(|(version, kinds)| {
-            if let Some(extension) = group.extension(version) {
-                let freshness = if extension.is_current() { "Current" } else { "Stale" };
-                let resources = extension.findings.resources.as_deref().unwrap_or_default();
-                return json!({"version": version, "resources": resources, "freshness": freshness});
-            }
-            let resources: Vec<Value> = kinds.iter().map(|info| resource(info)).collect();
-            json!({"version": version, "resources": resources, "freshness": "Current"})
-        })
-        .collect();
+fn item(group: &Group) -> String {
+    let versions: Vec<String> = group.versions.iter().map(|(name, kinds)| version(group, name, kinds)).collect();
     let metadata = if group.name.is_empty() { json!({}) } else { json!({"name": group.name}) };
-    json!({"metadata": metadata, "versions": versions})
+    format!(r#"{{"metadata":{metadata},"versions":[{}]}}"#, versions.join(","))
+}
+
+fn version(group: &Group, name: &str, kinds: &[&Info]) -> String {
+    if let Some(extension) = group.extension(name) {
+        let freshness = if extension.is_current() { "Current" } else { "Stale" };
+        let resources = extension.findings.resources.as_deref().unwrap_or("[]");
+        return format!(r#"{{"freshness":"{freshness}","resources":{resources},"version":{}}}"#, json!(name));
+    }
+    let resources: Vec<Value> = kinds.iter().map(|info| resource(info)).collect();
+    json!({"version": name, "resources": resources, "freshness": "Current"}).to_string()
 }
 
 fn resource(info: &Info) -> Value {

@@ -1,7 +1,7 @@
 //! Requests for a group version that an extension API server serves.
 
 use super::Handlers;
-use crate::aggregation::{Extension, proxy};
+use crate::aggregation::{Route, proxy};
 use crate::filters::capacity::Slot;
 use crate::filters::deadline;
 use crate::http::{Body, RequestBody, RequestContext};
@@ -10,14 +10,14 @@ use api_machinery::status::Status;
 
 impl Handlers {
     /// The extension that serves the path of a request.
-    pub(crate) fn extension<'a>(&self, cx: &'a RequestContext) -> Option<&'a Extension> {
-        cx.snapshot(&self.registry).extensions().route(&cx.info)
+    pub(crate) fn extension<'a>(&self, cx: &'a RequestContext) -> Option<&'a Route> {
+        cx.routes(&self.registry).extension(&cx.info)
     }
 
     /// Forwards a request that has been authenticated and authorized.
     pub(crate) async fn forward(
         &self,
-        extension: &Extension,
+        extension: &Route,
         cx: &RequestContext,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, Status> {

@@ -8,7 +8,7 @@ use crate::filters::request_info::RequestInfo;
 use crate::filters::warnings::TOTAL_CHARS_MAX;
 use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Registry};
-use crate::snapshot::Snapshot;
+use crate::snapshot::Routes;
 use api_machinery::patch::PatchCost;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -44,9 +44,9 @@ pub struct RequestContext {
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,
     warnings: Mutex<Vec<String>>,
-    snapshot: OnceLock<Arc<Snapshot>>,
-    renewed: OnceLock<Arc<Snapshot>>,
-    /// Stays empty while the kind is not found, because a renewed snapshot may have it.
+    routes: OnceLock<Arc<Routes>>,
+    renewed: OnceLock<Arc<Routes>>,
+    /// Stays empty while the kind is not found, because renewed routes may have it.
     kind: OnceLock<Arc<Kind>>,
 }
 
@@ -64,20 +64,20 @@ impl RequestContext {
             growth: Mutex::new(None),
             is_authorized: AtomicBool::new(false),
             warnings: Mutex::new(Vec::new()),
-            snapshot: OnceLock::new(),
+            routes: OnceLock::new(),
             renewed: OnceLock::new(),
             kind: OnceLock::new(),
         }
     }
 
     /// The served kinds. All steps of a request see the same ones.
-    pub fn snapshot(&self, registry: &Registry) -> &Arc<Snapshot> {
-        self.renewed.get().unwrap_or_else(|| self.snapshot.get_or_init(|| registry.snapshot()))
+    pub(crate) fn routes(&self, registry: &Registry) -> &Routes {
+        self.renewed.get().unwrap_or_else(|| self.routes.get_or_init(|| Arc::clone(registry.snapshot().routes())))
     }
 
     /// Reads the served kinds a second time, before the handler of a request whose kind was not among them.
-    pub(crate) fn renew_snapshot(&self, registry: &Registry) {
-        self.renewed.get_or_init(|| registry.snapshot());
+    pub(crate) fn renew_routes(&self, registry: &Registry) {
+        self.renewed.get_or_init(|| Arc::clone(registry.snapshot().routes()));
     }
 
     /// The kind that is served at the path of the request.
@@ -86,7 +86,7 @@ impl RequestContext {
             return Some(kind);
         }
         let info = Some(&self.info).filter(|info| info.is_resource())?;
-        let kind = self.snapshot(registry).kinds().shared(info.group(), info.version(), info.resource())?;
+        let kind = self.routes(registry).kinds().shared(info.group(), info.version(), info.resource())?;
         Some(self.kind.get_or_init(|| Arc::clone(kind)))
     }
 

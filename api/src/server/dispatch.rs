@@ -395,7 +395,7 @@ impl App {
     /// kube-apiserver serves some of them through a router that allows only GET, and the others through a mux that treats
     /// every method as GET.
     async fn document(&self, cx: &RequestContext, head: &Parts) -> Result<Response<Body>, Status> {
-        let (snapshot, info) = (cx.snapshot(&self.registry), &cx.info);
+        let (snapshot, info) = (&self.registry.snapshot(), &cx.info);
         let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
         let produced: Option<&[&str]> = match path {
             "/version" | "/.well-known/openid-configuration" => Some(&["application/json"]),

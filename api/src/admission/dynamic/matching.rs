@@ -68,8 +68,8 @@ impl Matcher {
                 && kind.info.stored_as.0 == requested.info.stored_as.0
                 && request.cx.subresource.is_none_or(|name| kind.info.subresource(name).is_some())
         };
-        let snapshot = request.http.snapshot(request.registry);
-        let known = [snapshot.kinds(), snapshot.unserved()];
+        let routes = request.http.routes(request.registry);
+        let known = [routes.kinds(), routes.unserved()];
         let others = || known.into_iter().flat_map(|kinds| kinds.named(&requested.info.resource)).map(|kind| &**kind);
         fitting.find_map(|rule| others().find(|kind| is_equivalent(kind) && rule.names_version(kind)))
     }

@@ -64,7 +64,7 @@ impl<'a> Request<'a> {
     }
 
     pub(super) fn served(&self) -> &'a Kinds {
-        self.http.snapshot(self.registry).kinds()
+        self.http.routes(self.registry).kinds()
     }
 
     /// The stored object; null if there is none.

@@ -1,11 +1,14 @@
 //! GET and LIST.
 
 use super::{MAPS, Server, map, pod};
+use crate::filters::request_info::RequestInfo;
 use crate::handlers::pretty;
+use crate::http::RequestContext;
 use ::http::Method;
 use api_machinery::codec;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 fn names(list: &Value) -> Vec<&str> {
     let items = list["items"].as_array().expect("items").iter();
@@ -208,4 +211,16 @@ async fn curl_gets_indented_json() {
     assert!(reply.bytes.starts_with(b"{\n  \"kind\": \"ConfigMap\""), "{reply:?}");
     let plain = server.get(&format!("{path}?pretty=false")).await;
     assert!(plain.bytes.starts_with(b"{\"kind\":\"ConfigMap\"") && plain.bytes.ends_with(b"}\n"), "{plain:?}");
+}
+
+#[tokio::test]
+async fn a_waiting_request_does_not_keep_the_documents_of_an_old_snapshot() {
+    let server = Server::start().await;
+    let registry = server.handlers.registry();
+    let info = RequestInfo::from_parts(&Method::GET, "/api/v1/namespaces/default/pods/p/proxy", "").expect("a path");
+    let cx = RequestContext::new(info, Arc::clone(&server.user));
+    assert!(server.handlers.serves(&cx));
+    let old = Arc::downgrade(&registry.snapshot());
+    registry.replace_snapshot(|old| old.with_extensions(old.extensions().clone()));
+    assert_eq!(old.strong_count(), 0);
 }
