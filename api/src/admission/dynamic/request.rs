@@ -149,11 +149,17 @@ impl<'a> Request<'a> {
     }
 }
 
-/// True for the configuration of webhooks and policies, so that it can be repaired, and for reviews of tokens and of access, with
+/// True for policies and their bindings, so that they can be repaired, and for reviews of tokens and of access, with
 /// which kubelets and extension API servers check their clients.
 fn is_exempt(kind: &Kind) -> bool {
     kind.custom().is_none()
         && matches!(kind.info.group.as_str(), GROUP | "authentication.k8s.io" | "authorization.k8s.io")
+        && !configures_webhooks(kind)
+}
+
+/// True for the kinds that pass policies but no webhooks, so that a broken webhook can be removed.
+pub(super) fn configures_webhooks(kind: &Kind) -> bool {
+    matches!(kind.key(), (GROUP, "mutatingwebhookconfigurations" | "validatingwebhookconfigurations"))
 }
 
 /// Removes the fields that Go omits.

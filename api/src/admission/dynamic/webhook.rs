@@ -3,7 +3,7 @@
 use super::activation::Scope;
 use super::environment::Environment;
 use super::matching::{Matcher, strings};
-use super::request::Request;
+use super::request::{Request, configures_webhooks};
 use super::response::{Failure, Response};
 use super::view::View;
 use crate::admission::webhook_users::Users;
@@ -100,6 +100,9 @@ impl Webhook {
         request: &'a Request<'a>,
         object: &'a Value,
     ) -> Result<Option<View<'a>>, Status> {
+        if configures_webhooks(request.kind) {
+            return Ok(None);
+        }
         let Some(kind) = self.matcher.select(request, object).await? else { return Ok(None) };
         let view = View::new(request, kind, object).await?;
         match self.scope.matches(&view, &Value::Null).await? {

@@ -463,3 +463,24 @@ async fn a_mutation_cannot_make_a_lease_exempt_from_validation() {
     let rejected = server.post("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases", &lease).await.expect(403);
     assert!(rejected["message"].as_str().unwrap().ends_with("may not set this name"), "{rejected}");
 }
+
+#[tokio::test]
+async fn policies_apply_to_webhook_configurations_but_not_to_policies() {
+    for phase in ["mutating", "validating"] {
+        let server = Server::start().await;
+        let hooks = format!("{ADMISSION}/{phase}webhookconfigurations");
+        let (own, other) = (format!("{hooks}/test"), json!({"metadata": {"name": "other"}}));
+        server.hooks(phase, &[]).await;
+        server.require("*", "false").await;
+        server.post(&hooks, &other).await.expect(422);
+        server.patch(&own, "merge-patch", &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(422);
+        server.delete(&own).await.expect(422);
+
+        let label = json!({"expression": "Object{metadata: Object.metadata{labels: {'a': 'b'}}}"});
+        let spec = json!({"matchConstraints": {"resourceRules": rules("*")}, "reinvocationPolicy": "Never",
+            "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": label}]});
+        server.policy("mutating", spec, json!({})).await;
+        server.delete(&format!("{ADMISSION}/validatingadmissionpolicies/test")).await.expect(200);
+        assert_eq!(server.post(&hooks, &other).await.expect(201)["metadata"]["labels"]["a"], "b");
+    }
+}

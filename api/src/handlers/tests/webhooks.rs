@@ -562,3 +562,12 @@ async fn checks_of_a_service_account_use_only_the_groups_of_service_accounts() {
         server.post(MAPS, &map("m")).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn webhooks_are_not_called_for_webhook_configurations() {
+    let (server, backend) = (Server::start().await, backend().await);
+    for phase in ["mutating", "validating", "mutating", "validating"] {
+        server.hooks(phase, &[hook(&backend, "deny", "*")]).await;
+    }
+    assert!(backend.take().is_empty());
+}
