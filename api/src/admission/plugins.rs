@@ -95,7 +95,10 @@ impl Plugins {
     }
 
     fn configure(&mut self, file: &Path) -> Result<(), String> {
-        let config: Config = typed(read(file)?, "apiserver.config.k8s.io", "AdmissionConfiguration")?;
+        let document = read(file)?;
+        let has_former_group = document["apiVersion"] == "apiserver.k8s.io/v1alpha1";
+        let group = if has_former_group { "apiserver.k8s.io" } else { "apiserver.config.k8s.io" };
+        let config: Config = typed(document, group, "AdmissionConfiguration")?;
         for Entry { name, path, configuration } in config.plugins {
             let settings = configuration.map_or_else(|| read(&file.with_file_name(path.unwrap_or_default())), Ok);
             settings.and_then(|settings| self.set(&name, settings)).map_err(|error| format!("{name}: {error}"))?;

@@ -219,3 +219,11 @@ async fn a_new_owner_is_authorized_with_api_versions() {
         webhook.take().iter().map(|review| review.body["spec"]["resourceAttributes"]["version"].clone()).collect();
     assert_eq!(versions, ["v1", "v1"]);
 }
+
+#[test]
+fn the_configuration_may_have_the_group_of_its_first_version() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let config = json!({"apiVersion": "apiserver.k8s.io/v1alpha1", "kind": "AdmissionConfiguration", "plugins": []});
+    std::fs::write(file.path(), config.to_string()).unwrap();
+    Plugins::new(&[], &[], Some(file.path())).unwrap();
+}
