@@ -543,3 +543,39 @@ async fn a_response_that_cannot_be_decoded_is_marked_as_truncated() {
         assert_eq!(fixture.events().await[0]["annotations"]["audit.k8s.io/truncated"], wanted, "{content}");
     }
 }
+
+#[tokio::test]
+async fn only_a_patch_that_changes_the_object_counts_as_a_mutation() {
+    use base64::Engine;
+
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("Metadata", Mode::Blocking, folder.path().join("log"), &supervisor).await;
+    let backend = crate::outbound::testing::Server::start(|_, _| {
+        let patch = json!([{"op": "add", "path": "/data", "value": {"a": "b"}}]).to_string();
+        json!({"response": {"allowed": true, "patch": base64::engine::general_purpose::STANDARD.encode(patch)}})
+    })
+    .await;
+    let names = ["first.example.com", "second.example.com"];
+    let hooks = names.map(|name| {
+        json!({"name": name, "clientConfig": backend.config("/"), "sideEffects": "None", "admissionReviewVersions": ["v1beta1"],
+            "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]})
+    });
+    for (path, mut object) in [
+        ("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", json!({"webhooks": hooks})),
+        ("/api/v1/namespaces/default/configmaps", json!({})),
+    ] {
+        object["metadata"] = json!({"name": "a"});
+        let request = Request::post(path).body(Full::new(Bytes::from(object.to_string()))).unwrap();
+        let response = server.local_service(UserInfo::new("admin", ["system:masters"])).oneshot(request).await.unwrap();
+        assert_eq!(response.status(), StatusCode::CREATED);
+        response.into_body().collect().await.unwrap();
+    }
+    let log = std::fs::read_to_string(folder.path().join("log")).unwrap();
+    let event: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
+    for (index, is_mutated) in [(1, false), (0, true)] {
+        assert_eq!(
+            event["annotations"][format!("mutation.webhook.admission.k8s.io/round_0_index_{index}")],
+            format!(r#"{{"configuration":"a","webhook":"{}","mutated":{is_mutated}}}"#, names[index])
+        );
+    }
+}

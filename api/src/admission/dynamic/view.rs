@@ -84,11 +84,12 @@ impl<'a> View<'a> {
     }
 
     /// Replaces the object with a changed one. It is checked and defaulted like the body of a request, and pruned now or later.
+    /// Returns the previous object.
     ///
     /// # Errors
     /// 500 if it is no object of the kind, or exceeds the size or depth of a request body; 413 if its defaults are too large;
     /// 429 if there is no memory for its growth.
-    pub(super) fn replace(&mut self, mut changed: Value) -> Result<(), Status> {
+    pub(super) fn replace(&mut self, mut changed: Value) -> Result<Cow<'a, Value>, Status> {
         if !changed.is_object() || value::encoded_bytes(&changed) > OBJECT_BYTES_MAX {
             return Err(Status::internal_error("the result of the patch is no object, or is too large"));
         }
@@ -117,8 +118,7 @@ impl<'a> View<'a> {
             self.request.http.warn(INVALID_OWNERS);
         }
         self.request.reserve_growth(&self.object, &changed)?;
-        self.object = Cow::Owned(changed);
-        Ok(())
+        Ok(std::mem::replace(&mut self.object, Cow::Owned(changed)))
     }
 
     /// True for a custom object that will be converted to its storage version.

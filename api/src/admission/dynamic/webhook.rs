@@ -15,6 +15,7 @@ use api_machinery::value::{i64_at, items_at, str_or_empty};
 use api_machinery::{meta, patch};
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -125,22 +126,44 @@ impl Webhook {
     /// Returns the object if the webhook has patched it.
     pub(super) async fn mutate(&self, mut view: View<'_>, position: Position) -> Result<Option<Value>, Status> {
         let request = view.request;
-        let annotation = |prefix, mut value: Value| {
-            (value["configuration"], value["webhook"]) = (json!(self.configuration), json!(self.name));
-            (annotation_key(prefix, position), value.to_string())
-        };
-        let outcome = self.call(&view, position).await;
-        request.annotate(|| annotation("mutation", json!({"mutated": matches!(outcome, Ok(Some(_)))})));
-        let Some(patch) = outcome? else { return Ok(None) };
+        let outcome = self.call_and_patch(&mut view, position).await;
+        request.annotate(|| {
+            let is_mutated = matches!(&outcome, Ok(Some(before)) if *before != view.object);
+            self.annotation("mutation", position, &format!(r#""mutated":{is_mutated}"#))
+        });
+        if outcome?.is_none() {
+            return Ok(None);
+        }
+        view.finish().await.map(Some)
+    }
+
+    /// Returns the previous object of the view if the webhook has patched it.
+    async fn call_and_patch<'a>(
+        &self,
+        view: &mut View<'a>,
+        position: Position,
+    ) -> Result<Option<Cow<'a, Value>>, Status> {
+        let request = view.request;
+        let Some(patch) = self.call(view, position).await? else { return Ok(None) };
         if view.object.is_null() {
             let why = "attempted to modify the object, which is not supported for this operation";
             return Err(Status::internal_error(format_args!("admission webhook {:?} {why}", self.name)));
         }
         if request.http.audit.as_ref().is_some_and(|audit| audit.has_objects()) {
-            request.annotate(|| annotation("patch", json!({"patch": patch, "patchType": "JSONPatch"})));
+            request.annotate(|| {
+                self.annotation("patch", position, &format!(r#""patch":{patch},"patchType":"JSONPatch""#))
+            });
         }
-        view.replace(patch::apply_json(patch, &view.object).map_err(Status::internal_error)?)?;
-        view.finish().await.map(Some)
+        view.replace(patch::apply_json(patch, &view.object).map_err(Status::internal_error)?).map(Some)
+    }
+
+    /// An audit annotation whose value is a JSON object that ends with `members`, in the order of kube-apiserver.
+    fn annotation(&self, prefix: &str, position: Position, members: &str) -> (String, String) {
+        let (configuration, webhook) = (json!(self.configuration), json!(self.name));
+        (
+            annotation_key(prefix, position),
+            format!(r#"{{"configuration":{configuration},"webhook":{webhook},{members}}}"#),
+        )
     }
 
     /// Sends the review and applies the failure policy. Returns the patch, if there is one.
