@@ -2,6 +2,7 @@
 
 mod extensions;
 
+use super::normalize::conform_metadata;
 use super::pattern::Patterns;
 use super::{
     At, EMBEDDED_RESOURCE, INT_OR_STRING, LIST_MAP_KEYS, LIST_TYPE, MAP_TYPE, Node, PRESERVE_UNKNOWN_FIELDS,
@@ -69,6 +70,7 @@ pub fn check_within(schema: &Value, path: &Path, limits: &mut Limits) -> ErrorLi
             list_without_keys: None,
             forbids_defaults: None,
             is_in_map: false,
+            is_metadata: false,
             count_max: Some(1),
         },
     );
@@ -95,6 +97,8 @@ struct Place<'a> {
     forbids_defaults: Option<&'a str>,
     /// True below `additionalProperties`, where kube-apiserver does not validate defaults.
     is_in_map: bool,
+    /// True for the `metadata` of a resource, which has the fields of ObjectMeta whatever its schema defines.
+    is_metadata: bool,
     /// The number of such values in one object; `None` if an enclosing list or map has no limit.
     count_max: Option<u64>,
 }
@@ -149,10 +153,11 @@ impl Checker<'_> {
         self.lists_and_maps(schema, path);
         self.junctors(schema, path, true);
         let times = |limit: &str| Some(place.count_max?.saturating_mul(schema[limit].as_u64()?));
-        let field = Place { name: "for specified object fields", ..place };
+        let field = Place { name: "for specified object fields", is_metadata: false, ..place };
         for (name, child) in &node.properties {
             let owned = Some(&**name).filter(|name| is_root && RESOURCE_FIELDS.contains(name));
-            let place = Place { forbids_defaults: place.forbids_defaults.or(owned), ..field };
+            let is_metadata = node.is_resource && &**name == "metadata";
+            let place = Place { forbids_defaults: place.forbids_defaults.or(owned), is_metadata, ..field };
             self.node(&schema["properties"][&**name], child, &path.child("properties").key(&**name), place);
         }
         if let (Some(child), values @ Value::Object(_)) = (&node.values, &schema["additionalProperties"]) {
@@ -169,7 +174,7 @@ impl Checker<'_> {
                 items,
                 child,
                 &path.child("items"),
-                Place { name: "for specified array items", list_without_keys, count_max: times("maxItems"), ..place },
+                Place { name: "for specified array items", list_without_keys, count_max: times("maxItems"), ..field },
             );
         }
         // Errors of the types would cause misleading ones here.
@@ -313,7 +318,8 @@ impl Checker<'_> {
             return;
         }
         let mut pruned = default.clone();
-        match node.prune(&mut pruned) {
+        let unknown = if place.is_metadata { conform_metadata(&mut pruned) } else { node.prune(&mut pruned) };
+        match unknown {
             Ok(unknown) if unknown.is_empty() => {}
             Ok(_) => self.errors.push(Error::invalid(path, default.clone(), "must not have unknown fields")),
             Err(error) => self.errors.push(Error::invalid(path, default.clone(), error)),

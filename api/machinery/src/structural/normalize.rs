@@ -172,11 +172,16 @@ impl Used {
 }
 
 fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) -> Result<(), String> {
-    let schema = Schema::built_in();
-    let found = schema.named(OBJECT_META).expect("ObjectMeta is built in").conform(schema, metadata)?;
+    let found = conform_metadata(metadata)?;
     let found = found.iter().take(PROBLEMS_MAX.saturating_sub(unknown.len()));
     unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
     Ok(())
+}
+
+/// Checks the types of an ObjectMeta and removes its unknown fields. Returns messages about them.
+pub(super) fn conform_metadata(metadata: &mut Value) -> Result<Vec<String>, String> {
+    let schema = Schema::built_in();
+    schema.named(OBJECT_META).expect("ObjectMeta is built in").conform(schema, metadata)
 }
 
 #[cfg(test)]

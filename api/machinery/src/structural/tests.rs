@@ -413,3 +413,15 @@ fn the_names_and_defaults_of_list_keys_are_limited() {
         assert_eq!(found.is_empty(), is_valid, "{found:?}");
     }
 }
+
+#[test]
+fn the_metadata_of_an_embedded_resource_may_have_a_default() {
+    for (is_embedded, default, is_valid) in
+        [(true, "{labels: {a: b}}", true), (true, "{labels: 1}", false), (false, "{labels: {a: b}}", false)]
+    {
+        let fields = format!("{{metadata: {{type: object, default: {default}}}}}");
+        let schema = with_field(&format!("{{type: object, x-embedded-resource: {is_embedded}, properties: {fields}}}"));
+        let found = check(&schema, &Path::root("s")).aggregate();
+        assert_eq!(found.is_none(), is_valid, "{schema}: {found:?}");
+    }
+}
