@@ -172,7 +172,10 @@ impl Used {
 }
 
 fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) -> Result<(), String> {
-    let found = conform_metadata(metadata)?;
+    let found = conform_metadata(metadata).map_err(|error| match at {
+        At::Field(At::Root, _) => error,
+        _ => Error::invalid(&at.path(), metadata.clone(), error).to_string(),
+    })?;
     let found = found.iter().take(PROBLEMS_MAX.saturating_sub(unknown.len()));
     unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
     Ok(())

@@ -425,3 +425,10 @@ fn the_metadata_of_an_embedded_resource_may_have_a_default() {
         assert_eq!(found.is_none(), is_valid, "{schema}: {found:?}");
     }
 }
+
+#[test]
+fn a_wrong_type_in_embedded_metadata_is_reported_with_its_path() {
+    let root = Node::root(&with_field("{type: object, x-embedded-resource: true, x-preserve-unknown-fields: true}"));
+    let error = root.prune(&mut yaml("{f: {metadata: {name: 1}}}")).unwrap_err();
+    assert!(error.starts_with("f.metadata: Invalid value: "), "{error}");
+}
