@@ -117,7 +117,7 @@ struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Collect {
     New,
-    /// Ephemeral containers can add references to a bound pod.
+    /// Ephemeral containers can add references to a bound pod, and its status can add and remove ResourceClaims.
     NewAndChanged,
 }
 
@@ -169,7 +169,19 @@ impl Pods {
 
     /// True if the object is a pod of the node, or if a pod of the node refers to it. False until the cache is filled.
     pub(super) fn refer_to(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
-        self.related(node).is_some_and(|related| related.contains(kind, namespace, name))
+        let Some(related) = self.related(node) else { return false };
+        let contains = |objects: &[Object]| {
+            objects.binary_search_by(|one| (one.kind, one.place()).cmp(&(kind, (namespace, name)))).is_ok()
+        };
+        if kind != Kind::ResourceClaim {
+            return related.by_pod.values().any(|(_, objects)| contains(objects));
+        }
+        // Only these references can be removed from a pod, so they count only for the revision that they were collected from.
+        let Some(members) = self.store.members(NODE_NAME, node) else { return false };
+        members.objects().any(|pod| {
+            let known = related.by_pod.get(pod.uid());
+            known.is_some_and(|(revision, objects)| *revision == pod.resource_version() && contains(objects))
+        })
     }
 
     /// Passes the claims that pods of the node refer to.
@@ -239,13 +251,6 @@ impl Node {
 }
 
 impl Related {
-    fn contains(&self, kind: Kind, namespace: &str, name: &str) -> bool {
-        let wanted = (kind, namespace, name);
-        self.by_pod.values().any(|(_, objects)| {
-            objects.binary_search_by(|one| (one.kind, &*one.namespace, &*one.name).cmp(&wanted)).is_ok()
-        })
-    }
-
     fn has_collected(&self, pod: &Stored, which: Collect) -> bool {
         let known = self.by_pod.get(pod.uid());
         known.is_some_and(|(revision, _)| which == Collect::New || *revision == pod.resource_version())

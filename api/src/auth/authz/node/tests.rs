@@ -381,3 +381,20 @@ async fn decisions_about_a_node_with_many_pods_take_the_turns_of_their_caller() 
     drop(turn);
     assert!(recheck.await.is_err());
 }
+
+#[tokio::test]
+async fn a_node_loses_access_to_a_resource_claim_that_is_removed_from_the_status_of_its_pod() {
+    let cluster = Cluster::start();
+    cluster.create("p", "n1", json!({"resourceClaims": [{"name": "x", "resourceClaimName": "named"}]})).await;
+    let generated = json!({"resourceClaimStatuses": [{"name": "y", "resourceClaimName": "generated"}]});
+    for (status, want) in [(generated, "ok"), (json!({}), UNRELATED)] {
+        let set = |_: &Arc<Stored>, mut pod: Value| {
+            pod["status"] = status.clone();
+            Ok::<_, Infallible>(Change::Write { fields: Pod.fields(&pod), value: pod })
+        };
+        cluster.pods.guaranteed_update(Some("a"), "p", &Preconditions::default(), None, set).await.expect("changed");
+        cluster.pods.catch_up().await.expect("the cache catches up");
+        assert_eq!(cluster.ask("n1", "get", "resource.k8s.io:a@resourceclaims/named").await, "ok");
+        assert_eq!(cluster.ask("n1", "get", "resource.k8s.io:a@resourceclaims/generated").await, want);
+    }
+}
