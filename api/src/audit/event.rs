@@ -70,6 +70,8 @@ pub(super) struct Event {
     /// True if the authentication failed, or the request is an anonymous one for the health or the version.
     pub(super) is_unauthenticated: bool,
     pub(super) impersonated: Option<Arc<UserInfo>>,
+    /// The mode of constrained impersonation that has allowed the request.
+    pub(super) impersonation_mode: Option<&'static str>,
     sources: Vec<IpAddr>,
     user_agent: String,
     target: Option<Target>,
@@ -152,6 +154,7 @@ impl Event {
             user,
             is_unauthenticated,
             impersonated: None,
+            impersonation_mode: None,
             sources: sources(request.headers, request.address),
             user_agent,
             status: None,
@@ -232,6 +235,10 @@ impl Event {
         out.field("user", &User::from(&*self.user));
         if let Some(user) = &self.impersonated {
             out.field("impersonatedUser", &User::from(&**user));
+        }
+        if let Some(mode) = self.impersonation_mode {
+            let verb = format!("impersonate:{mode}");
+            out.field("authenticationMetadata", &serde_json::json!({"impersonationConstraint": verb}));
         }
         if !self.sources.is_empty() {
             out.field("sourceIPs", &self.sources);

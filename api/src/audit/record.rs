@@ -81,8 +81,10 @@ impl Record {
         self.finish(Stage::ResponseStarted).await;
     }
 
-    pub(crate) fn impersonated(&self, user: &Arc<UserInfo>) {
-        self.event.lock().impersonated = Some(Arc::clone(user));
+    pub(crate) fn impersonated(&self, user: &Arc<UserInfo>, mode: Option<&'static str>) {
+        let mut event = self.event.lock();
+        event.impersonated = Some(Arc::clone(user));
+        event.impersonation_mode = mode;
     }
 
     /// Adds an annotation, unless it has a value already.

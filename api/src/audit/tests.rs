@@ -127,7 +127,7 @@ async fn copies_of_the_path_and_of_headers_in_an_event_count_as_memory_of_its_re
     let record = fixture.record_of(&format!("/api/v1/namespaces/{long}/pods?watch=1"));
     let mut user = UserInfo::new(long.clone(), [long.clone()]);
     user.extra.insert(long.clone(), vec![long.clone()]);
-    record.impersonated(&Arc::new(user));
+    record.impersonated(&Arc::new(user), None);
     record.annotate("quoted", long.clone());
     let body = Body::boxed(Full::new(Bytes::new()).map_err(|never| match never {}));
     let response = record.respond(true, respond::with_body(StatusCode::OK, body)).await;

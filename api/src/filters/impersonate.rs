@@ -31,7 +31,8 @@ const QUOTED_BYTES_MAX: usize = 2 * 1024;
 /// API group of the virtual resources `uids` and `userextras`, which only impersonation rules name.
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// Returns the impersonated user, or `user` if the request has no impersonation headers.
+/// Returns the impersonated user, or `user` if the request has no impersonation headers. If constrained impersonation has
+/// allowed the request, also returns its mode.
 ///
 /// # Errors
 /// 403 with kube-apiserver's message for the first part that `user` may not impersonate; 400 if the headers name no user.
@@ -40,13 +41,13 @@ pub async fn apply(
     user: Arc<UserInfo>,
     info: &RequestInfo,
     headers: &mut HeaderMap,
-) -> Result<Arc<UserInfo>, Status> {
+) -> Result<(Arc<UserInfo>, Option<&'static str>), Status> {
     if !headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
-        return Ok(user);
+        return Ok((user, None));
     }
     let mut wanted = Identity::take(headers)?;
     if wanted.name.is_empty() {
-        return Ok(user);
+        return Ok((user, None));
     }
     // Clients without credentials take no capacity, so they must not cause calls of an authorization webhook.
     if user.name == ANONYMOUS {
@@ -56,15 +57,16 @@ pub async fn apply(
     // kube-apiserver tries the constrained modes first. The order matters only for a node, to which they add `system:nodes`.
     // For other users they come last, because they would cost a call of an authorization webhook for each new target.
     let is_node = wanted.node().is_some();
-    if is_node && wanted.is_granted_for(authorizer, &user, info).boxed().await {
-        return Ok(Arc::new(wanted.user()));
+    if is_node && let Some(mode) = wanted.granting_mode(authorizer, &user, info).boxed().await {
+        return Ok((Arc::new(wanted.user()), Some(mode)));
     }
-    if let Err(status) = wanted.check(authorizer, &user, "impersonate", "").boxed().await
-        && (is_node || !wanted.is_granted_for(authorizer, &user, info).boxed().await)
-    {
-        return Err(status);
-    }
-    Ok(Arc::new(wanted.user()))
+    let unconstrained = wanted.check(authorizer, &user, "impersonate", "").boxed().await;
+    let mode = match unconstrained {
+        Ok(()) => None,
+        Err(status) if is_node => return Err(status),
+        Err(status) => Some(wanted.granting_mode(authorizer, &user, info).boxed().await.ok_or(status)?),
+    };
+    Ok((Arc::new(wanted.user()), mode))
 }
 
 /// The identity that the headers ask for.
@@ -242,7 +244,7 @@ mod tests {
         }
         let outcome = apply(&authorizer(), Arc::new(user), &info, &mut headers).now_or_never().unwrap();
         assert!(headers.is_empty(), "the headers are removed");
-        outcome
+        outcome.map(|(user, _)| user)
     }
 
     fn op() -> UserInfo {

@@ -224,9 +224,9 @@ impl App {
             .await
             .inspect_err(count);
         let response = match acting {
-            Ok(acting) => {
+            Ok((acting, mode)) => {
                 if let Some(audit) = audit.as_ref().filter(|_| !Arc::ptr_eq(&acting, &user)) {
-                    audit.impersonated(&acting);
+                    audit.impersonated(&acting, mode);
                 }
                 let mut cx = RequestContext::new(info, acting).audited(audit.clone());
                 cx.address = Some(caller.address());

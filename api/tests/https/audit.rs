@@ -261,3 +261,18 @@ async fn the_event_of_a_token_request_has_the_id_of_the_token() {
     let events = audited.wait_for(&path, 2).await;
     assert_eq!(events[1]["annotations"]["authentication.kubernetes.io/issued-credential-id"], id);
 }
+
+#[tokio::test]
+async fn an_event_names_the_constrained_mode_that_allowed_an_impersonation() {
+    let audited = Audited::start("[{level: Metadata}]", Mode::Batch).await;
+    let mut admin = audited.server.admin().await;
+    let node = ("impersonate-user", "system:node:n1");
+    // No constrained mode allows a node with other groups.
+    for (path, headers, want) in [
+        ("/api?constrained", &[node][..], Some(json!({"impersonationConstraint": "impersonate:arbitrary-node"}))),
+        ("/api?unconstrained", &[node, ("impersonate-group", "dev")], None),
+    ] {
+        assert_eq!(admin.ask(Method::GET, path, headers, Vec::new()).await.code, 200);
+        assert_eq!(audited.wait_for(path, 2).await[1].get("authenticationMetadata"), want.as_ref());
+    }
+}

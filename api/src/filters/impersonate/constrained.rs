@@ -17,29 +17,29 @@ use api_machinery::field::{ErrorList, Path};
 use api_machinery::names::is_dns1123_subdomain;
 
 impl Identity {
-    /// True if a mode allows the user to send this request with the identity. A node then gets its group.
-    pub(super) async fn is_granted_for(
+    /// The mode that allows the user to send this request with the identity. A node then gets its group.
+    pub(super) async fn granting_mode(
         &mut self,
         authorizer: &Authorizer,
         user: &UserInfo,
         info: &RequestInfo,
-    ) -> bool {
-        for mode in self.modes(user) {
+    ) -> Option<&'static str> {
+        for &mode in self.modes(user) {
             let (action, verb) =
                 (format!("impersonate-on:{mode}:{}", info.verb().as_str()), format!("impersonate:{mode}"));
             if !authorizer.permits(&Attributes { verb: &action, ..Attributes::of_request(user, info) }).await {
                 continue;
             }
             let Some(node) = self.node() else {
-                return self.check(authorizer, user, &verb, AUTHENTICATION).await.is_ok();
+                return self.check(authorizer, user, &verb, AUTHENTICATION).await.is_ok().then_some(mode);
             };
-            let name = if *mode == "associated-node" { "*" } else { node };
+            let name = if mode == "associated-node" { "*" } else { node };
             if authorizer.permits(&on_part(user, &verb, AUTHENTICATION, "nodes", name)).await {
                 self.groups = vec![NODES.to_owned()];
-                return true;
+                return Some(mode);
             }
         }
-        false
+        None
     }
 
     pub(super) fn node(&self) -> Option<&str> {
