@@ -4,7 +4,7 @@
 use api::auth::UserInfo;
 use api::auth::authz::{Attributes, Authorizer, NodeAuthorizer};
 use api::auth::objects::LiveObjects;
-use api::auth::tokens::{Bound, Objects, Presence};
+use api::auth::tokens::{Bound, Objects, Presence, SecretToken};
 use api::registry::Kinds;
 use api_machinery::codec::decodes;
 use api_storage::{ContinueKey, NewObject, Storage};
@@ -50,7 +50,7 @@ async fn tokens(kinds: &Kinds, store: &MemoryStore) {
         {
             assert_eq!(objects.presence(Bound::Secret, "a", name, name).await, Ok(want));
         }
-        assert_eq!(objects.token_in("a", "token").await, Ok(Some("abc".to_owned())));
+        assert_eq!(objects.token_in("a", "token").await, Ok(Some(SecretToken::Active("abc".to_owned()))));
         assert_eq!(objects.token_in("a", "opaque").await, Ok(None));
     })
     .await;

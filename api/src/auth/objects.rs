@@ -2,7 +2,7 @@
 
 use crate::auth::extract::Extract;
 use crate::auth::tokens::legacy::{INVALID_SINCE, LAST_USED};
-use crate::auth::tokens::{Bound, LEEWAY_SECONDS, Objects, Presence, TOKEN_BYTES_MAX};
+use crate::auth::tokens::{Bound, LEEWAY_SECONDS, Objects, Presence, SecretToken, TOKEN_BYTES_MAX};
 use crate::registry::Kinds;
 use crate::registry::kind::SharedStrategy;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
@@ -115,9 +115,9 @@ fn is_use_recorded(secret: &Stored, today: Date) -> bool {
     last_used.is_some_and(|day| day == today || Some(day) == today.tomorrow().ok())
 }
 
-/// The token in a Secret; `None` if the Secret is being deleted, its token is marked as invalid, or it has none.
-fn token_of(secret: &Stored) -> Option<String> {
-    if secret.is_deleting() || secret.label(INVALID_SINCE).is_some() {
+/// The token in a Secret; `None` if the Secret is being deleted or has none.
+fn token_of(secret: &Stored) -> Option<SecretToken> {
+    if secret.is_deleting() {
         return None;
     }
     // Base64 is less than twice as long as the token.
@@ -126,7 +126,9 @@ fn token_of(secret: &Stored) -> Option<String> {
         secret["data"]["token"].as_str().filter(|_| is_for_account).into_iter().collect()
     });
     let token = BASE64.decode(encoded.texts().next()?).ok()?;
-    String::from_utf8(token).ok()
+    let token = String::from_utf8(token).ok()?;
+    let is_active = secret.label(INVALID_SINCE).is_none_or(str::is_empty);
+    Some(if is_active { SecretToken::Active(token) } else { SecretToken::Suspended(token) })
 }
 
 /// The state of an existing object; `Missing` if the leeway after its `deletionTimestamp` is over.
@@ -174,9 +176,10 @@ impl Objects for LiveObjects {
         Ok(state)
     }
 
-    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<String>, String> {
-        if let Some(token) = self.secrets.cached_object(Some(namespace), secret).and_then(|secret| token_of(&secret)) {
-            return Ok(Some(token));
+    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
+        let cached = self.secrets.cached_object(Some(namespace), secret).and_then(|secret| token_of(&secret));
+        if matches!(cached, Some(SecretToken::Active(_))) {
+            return Ok(cached);
         }
         Ok(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
     }
@@ -226,6 +229,8 @@ impl Objects for LiveObjects {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::keys::SigningKey;
+    use crate::auth::tokens::{TokenError, Tokens};
     use api_storage::{ContinueKey, NewObject, Storage};
     use serde_json::json;
 
@@ -286,7 +291,36 @@ mod tests {
         objects.reads.close();
         assert_eq!(objects.token_in("n", "deleted").await, Ok(None));
         objects.legacy_reads.close();
-        assert_eq!(objects.token_in("n", "a").await, Ok(Some("abc".to_owned())));
+        assert_eq!(objects.token_in("n", "a").await, Ok(Some(SecretToken::Active("abc".to_owned()))));
+    }
+
+    #[tokio::test]
+    async fn a_token_is_suspended_only_by_a_label_with_a_value_and_its_use_is_still_recorded() {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let objects = Arc::new(LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap());
+        let key = SigningKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+        let tokens = Tokens::new("issuer".to_owned(), Vec::new(), key, objects.clone());
+        let account = json!({"metadata": {"name": "bot", "namespace": "n", "uid": "1"}});
+        let new = NewObject { value: &account, fields: Default::default() };
+        objects.accounts.create(Some("n"), "bot", new, None).await.unwrap();
+        for (name, since, want) in [("a", "", None), ("b", "2026-01-01", Some(TokenError::Invalidated))] {
+            let claims = json!({
+                "iss": "kubernetes/serviceaccount",
+                "sub": "system:serviceaccount:n:bot",
+                "kubernetes.io/serviceaccount/namespace": "n",
+                "kubernetes.io/serviceaccount/secret.name": name,
+                "kubernetes.io/serviceaccount/service-account.name": "bot",
+                "kubernetes.io/serviceaccount/service-account.uid": "1",
+            });
+            let token = tokens.key().sign(&claims).unwrap();
+            let metadata = json!({"name": name, "namespace": "n", "uid": name, "labels": {INVALID_SINCE: since}});
+            let secret = json!({"metadata": metadata,
+                "type": "kubernetes.io/service-account-token", "data": {"token": BASE64.encode(&token)}});
+            let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+            objects.secrets.create(Some("n"), name, new, None).await.unwrap();
+            assert_eq!(tokens.verify(&token, &[]).await.err(), want, "{name}");
+            assert!(get(&objects.secrets, Some("n"), name).await.unwrap().label(LAST_USED).is_some(), "{name}");
+        }
     }
 
     #[tokio::test]

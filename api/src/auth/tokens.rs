@@ -153,14 +153,22 @@ pub enum Presence {
     },
 }
 
+/// The token in a Secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SecretToken {
+    Active(String),
+    /// A label marks it as invalid, because it was not used for a long time.
+    Suspended(String),
+}
+
 /// Looks up the objects that tokens depend on.
 #[async_trait]
 pub trait Objects: Send + Sync + std::fmt::Debug {
     /// The state of the object with this uid.
     async fn presence(&self, what: Bound, namespace: &str, name: &str, uid: &str) -> Result<Presence, String>;
 
-    /// The token in a Secret; `None` if the Secret is being deleted, its token is marked as invalid, or it has none.
-    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<String>, String>;
+    /// The token in a Secret; `None` if the Secret is being deleted or has none.
+    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String>;
 
     /// The Secret with this name in `kube-system`; `None` if it does not exist. Clients without credentials cause this
     /// lookup, so it must be cheap.

@@ -3,7 +3,7 @@
 //!
 //! They have no audience and do not expire. They are valid while the Secret contains them and the service account exists.
 
-use super::{Bound, Presence, TokenError, Tokens, Verified};
+use super::{Bound, Presence, SecretToken, TokenError, Tokens, Verified};
 use crate::auth::user::UserInfo;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -48,12 +48,11 @@ impl Tokens {
         let matching = self.matching_audiences(audiences)?;
         let claims = self.signed_legacy(token)?;
         let held = self.objects.token_in(&claims.namespace, &claims.secret).await.map_err(TokenError::Unavailable)?;
-        match held {
-            None => return Err(TokenError::Invalidated),
-            Some(held) if held != token => {
-                return Err(TokenError::Invalid("token does not match server's copy".to_owned()));
-            }
-            Some(_) => {}
+        let Some(SecretToken::Active(copy) | SecretToken::Suspended(copy)) = &held else {
+            return Err(TokenError::Invalidated);
+        };
+        if copy != token {
+            return Err(TokenError::Invalid("token does not match server's copy".to_owned()));
         }
         // Unlike for bound tokens, there is no leeway after the deletion of the service account.
         let account = self.objects.presence(Bound::ServiceAccount, &claims.namespace, &claims.account, &claims.uid);
@@ -63,6 +62,10 @@ impl Tokens {
         let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
         if let Err(error) = self.objects.token_used(&claims.namespace, &claims.secret, today).await {
             tracing::warn!(claims.namespace, claims.secret, error, "failed to record the last use of a token");
+        }
+        // Checked last: the recorded attempt keeps the cleaner from deleting a Secret that a client still needs.
+        if matches!(held, Some(SecretToken::Suspended(_))) {
+            return Err(TokenError::Invalidated);
         }
         let user = UserInfo::service_account(&claims.namespace, &claims.account, &claims.uid);
         Ok(Verified { user: Arc::new(user), audiences: matching })

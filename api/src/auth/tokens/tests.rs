@@ -27,8 +27,8 @@ impl Objects for World {
         Ok(deleted.map_or(Presence::Present, |at| Presence::Deleted { at_seconds: at.parse().expect("a number") }))
     }
 
-    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<String>, String> {
-        Ok(self.0.lock().get(&format!("token {namespace}/{secret}")).cloned())
+    async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
+        Ok(self.0.lock().get(&format!("token {namespace}/{secret}")).cloned().map(SecretToken::Active))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
