@@ -73,8 +73,9 @@ impl Monitor {
             findings.is_available = discovery.is_ok();
             let availability = match discovery {
                 Ok(document) => {
+                    // The lane limits concurrent conversions, each of which can take 200 MB.
                     let convert = move || documents::resources(&document);
-                    findings.resources = tokio::task::spawn_blocking(convert).await.ok().flatten();
+                    findings.resources = self.registry.lane().run_for(USER, convert).await;
                     Availability { status: "True", reason: "Passed", message: "all checks passed".into() }
                 }
                 Err(error) => self.explain(&error).await,
