@@ -224,3 +224,12 @@ fn slices_that_repeat_many_labels_are_limited() {
         assert_eq!(planned(&service, &pods, &[], |_| None).create.len(), slices);
     }
 }
+
+/// kube-proxy ignores slices with this label.
+#[test]
+fn the_headless_label_is_not_copied_from_the_service() {
+    let mut service = service();
+    service.metadata.labels = Some([(plan::HEADLESS.to_owned(), String::new())].into());
+    let plan = planned(&service, &[], &[], |_| None);
+    assert!(!plan.create[0].metadata.labels.as_ref().unwrap().contains_key(plan::HEADLESS));
+}
