@@ -2,6 +2,7 @@
 
 use super::plan::{self, Scale};
 use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
+use crate::pods::patch_condition;
 use crate::search::Search;
 use crate::{Context, discover};
 use api_client::events::Level;
@@ -13,7 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference, Time};
-use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{DynamicObject, PostParams};
 use kube::core::ApiResource;
 use kube::{Api, Client};
 use serde_json::json;
@@ -218,7 +219,7 @@ impl Controller {
     }
 
     /// Resets the condition of a pod that was to be evicted but was not deleted.
-    async fn reset(&self, key: Key) -> Result<Next, kube::Error> {
+    pub(super) async fn reset(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(pod) = self.context.informers.pods.index().get(&key) else { return Ok(Next::Wait) };
         let now = Timestamp::now();
         match plan::disruption_left(&pod, now) {
@@ -226,11 +227,11 @@ impl Controller {
             Some(left) if !left.is_zero() => return Ok(Next::After(left)),
             Some(_) => {}
         }
-        let condition = json!({"type": "DisruptionTarget", "status": "False", "lastTransitionTime": Time(now)});
-        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
-        let patched = pods.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-        ignore_gone_or_changed(patched)?;
+        let condition = json!({
+            "type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
+            "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
+        });
+        patch_condition(&self.client, &pod, condition).await?;
         Ok(Next::Wait)
     }
 }

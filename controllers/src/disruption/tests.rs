@@ -238,3 +238,18 @@ async fn a_waiting_search_does_not_keep_the_old_states_of_a_pod() {
     pods.delete(&key);
     assert_eq!(state.strong_count(), 0);
 }
+
+#[tokio::test]
+async fn a_reset_condition_has_the_current_generation_and_no_reason() {
+    let path = "/api/v1/namespaces/a/pods/p";
+    let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "Evicted", "message": "evicting"});
+    let pod =
+        json!({"metadata": {"name": "p", "namespace": "a", "generation": 2}, "status": {"conditions": [condition]}});
+    let server = Server::with([(path, pod)]);
+    let context = context(&server.client());
+    context.informers.pods.apply(typed(server.get(path).unwrap()));
+    Controller::new(&context).reset(Key::new("a", "p")).await.unwrap();
+    let condition = &server.get(path).unwrap()["status"]["conditions"][0];
+    let fields = ["status", "observedGeneration", "reason", "message"].map(|field| &condition[field]);
+    assert_eq!(json!(fields), json!(["False", 2, null, null]));
+}
