@@ -10,11 +10,14 @@ use std::collections::BTreeMap;
 pub(super) type Enabled = BTreeMap<ExtensionPoint, Vec<(&'static str, i64)>>;
 
 #[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct Selection {
     /// Applies to all points of each plugin. The lists of single points override it.
-    #[serde(default)]
     multi_point: Set,
+    // No plugin extends the points for pod groups, but generated files list them.
+    placement_generate: Set,
+    placement_score: Set,
+    pod_group_post_filter: Set,
     #[serde(flatten)]
     points: BTreeMap<ExtensionPoint, Set>,
 }
@@ -36,6 +39,11 @@ struct Named {
 
 impl Selection {
     pub(super) fn resolve(&self) -> Result<Enabled, String> {
+        let for_groups = [&self.placement_generate, &self.placement_score, &self.pod_group_post_filter];
+        require(
+            for_groups.iter().all(|set| set.enabled.is_empty()),
+            "plugins for placementGenerate, placementScore and podGroupPostFilter are not supported",
+        )?;
         let everywhere = self.multi_point.apply(PLUGINS.iter().map(|entry| (entry, entry.weight)).collect())?;
         let mut enabled = Enabled::new();
         for point in ExtensionPoint::ALL {

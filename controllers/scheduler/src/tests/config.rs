@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-async fn parse(fields: &str) -> Result<Config, String> {
+pub(super) async fn parse(fields: &str) -> Result<Config, String> {
     parse_with(fields, kube::Client::try_from).await
 }
 
@@ -46,6 +46,16 @@ profiles:
         [("default-scheduler", "b"), ("packing", "a"), ("curve", "a"), ("tolerant", "c"), ("minimal", "c")]
     {
         assert_eq!(bench.schedule(&format!("p spec={}", json!({"schedulerName": name}))), expected, "{name}");
+    }
+}
+
+/// `kube-scheduler --write-config-to` lists all extension points.
+#[tokio::test]
+async fn the_extension_points_of_pod_groups_are_accepted_without_plugins() {
+    for point in ["placementGenerate", "placementScore", "podGroupPostFilter"] {
+        let error = async |set: Value| parse(&format!("profiles: {}", json!([{"plugins": {point: set}}]))).await.err();
+        assert_eq!(error(json!({})).await, None);
+        assert!(error(json!({"enabled": [{"name": "NodeName"}]})).await.unwrap().contains(point));
     }
 }
 
