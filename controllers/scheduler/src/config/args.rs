@@ -63,13 +63,15 @@ impl Args {
         require(resources.all(|one| (0..=100).contains(&one.weight)), "resources: a weight must be from 1 to 100")?;
         let shape = &scoring.requested_to_capacity_ratio.shape;
         require(scoring.strategy != Strategy::RequestedToCapacityRatio || !shape.is_empty(), "shape: Required value")?;
-        require(
-            shape.is_sorted_by(|left, right| left.utilization < right.utilization),
-            "shape: utilization must increase",
-        )?;
-        let is_in_range =
-            shape.iter().all(|point| (0..=100).contains(&point.utilization) && (0..=10).contains(&point.score));
-        require(is_in_range, "shape: utilization must be from 0 to 100, and score from 0 to 10")?;
+        for shape in [shape, &self.volumes.shape] {
+            require(
+                shape.is_sorted_by(|left, right| left.utilization < right.utilization),
+                "shape: utilization must increase",
+            )?;
+            let is_in_range =
+                shape.iter().all(|point| (0..=100).contains(&point.utilization) && (0..=10).contains(&point.score));
+            require(is_in_range, "shape: utilization must be from 0 to 100, and score from 0 to 10")?;
+        }
         let weight = self.pod_affinity.hard_pod_affinity_weight;
         require((0..=100).contains(&weight), "hardPodAffinityWeight: must be from 0 to 100")?;
         let percent = self.preemption.min_candidate_nodes_percentage;

@@ -24,7 +24,7 @@ pub(super) const PLUGINS: &[Entry] = &[
     entry("NodeVolumeLimits", 0, &[Filter], |_, shared| {
         Arc::new(node_volume_limits::NodeVolumeLimits(shared.listers()))
     }),
-    entry("VolumeBinding", 0, &[Filter, Reserve, Permit, PreBind, PostBind], |args, shared| {
+    entry("VolumeBinding", 1, &[Filter, Score, Reserve, Permit, PreBind, PostBind], |args, shared| {
         Arc::new(volume_binding::VolumeBinding { shared: Arc::clone(&shared.volumes), args: args.volumes.clone() })
     }),
     entry("VolumeZone", 0, &[Filter], |_, shared| Arc::new(volume_zone::VolumeZone(shared.listers()))),

@@ -2,7 +2,7 @@
 
 mod scoring;
 
-pub use scoring::{ScoredResource, Scoring, Strategy, cpu_and_memory};
+pub use scoring::{CurvePoint, ScoredResource, Scoring, Strategy, cpu_and_memory, interpolate};
 
 use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::node_info::NodeInfo;

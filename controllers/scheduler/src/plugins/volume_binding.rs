@@ -4,6 +4,7 @@ mod choice;
 
 pub use choice::PodClaims;
 
+use super::node_resources_fit::{CurvePoint, interpolate};
 use crate::framework::{ClusterEvent, CycleState, Failure, Hint, Permit, Plugin, Rejection};
 use crate::listers::Listers;
 use crate::node_view::NodeView;
@@ -28,6 +29,9 @@ use std::time::Duration;
 
 /// Time between two checks of the claims.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Prefers the nodes with the most storage, as in kube-scheduler.
+const DEFAULT_SHAPE: &[CurvePoint] =
+    &[CurvePoint { utilization: 0, score: 10 }, CurvePoint { utilization: 100, score: 0 }];
 
 pub struct VolumeBinding {
     pub shared: Arc<Shared>,
@@ -39,11 +43,13 @@ pub struct VolumeBinding {
 pub struct Args {
     /// Longest wait for the binding of a pod's claims.
     bind_timeout_seconds: u32,
+    /// Score of a node by the share of its storage that the unbound claims need. Empty for the default.
+    pub shape: Vec<CurvePoint>,
 }
 
 impl Default for Args {
     fn default() -> Self {
-        Self { bind_timeout_seconds: 600 }
+        Self { bind_timeout_seconds: 600, shape: Vec::new() }
     }
 }
 
@@ -133,6 +139,19 @@ impl Plugin for VolumeBinding {
             Err(reasons) => reasons.into_iter().map(Into::into).collect(),
         };
         Err(Rejection { reasons, is_final: true })
+    }
+
+    fn pre_score(&self, state: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
+        state.claims.as_ref().is_some_and(PodClaims::has_known_storage)
+    }
+
+    /// The rounded mean over the storage classes.
+    fn score(&self, state: &CycleState, _: &PodInfo, node: &NodeView) -> i64 {
+        let (Some(claims), Some(node)) = (&state.claims, &node.info.node) else { return 0 };
+        let shape = if self.args.shape.is_empty() { DEFAULT_SHAPE } else { &self.args.shape };
+        let scores = claims.utilizations(node).into_iter().map(|percent| interpolate(shape, percent));
+        let (sum, count) = scores.fold((0, 0_i64), |(sum, count), score| (sum + score, count + 1));
+        (sum + count / 2) / count.max(1)
     }
 
     fn reserve(&self, pod: &PodInfo, node: &str) -> Result<(), Rejection> {

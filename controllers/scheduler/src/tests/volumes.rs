@@ -210,3 +210,37 @@ fn the_claims_of_running_pods_are_not_read_for_each_possible_victim() {
     view.remove(&victims[1]);
     assert!(cycle.still_fits(&view));
 }
+
+// proves: SC-12
+#[tokio::test]
+async fn nodes_are_scored_by_the_share_of_their_storage_that_the_claims_need() {
+    let packing = json!([{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]);
+    for (shape, is_static, expected) in
+        [(&Value::Null, false, "b"), (&json!([]), true, "b"), (&packing, false, "c"), (&packing, true, "c")]
+    {
+        let profiles = json!([{"pluginConfig": [{"name": "VolumeBinding", "args": {"shape": shape}}]}]);
+        let config = super::config::parse(&format!("profiles: {profiles}")).await.unwrap();
+        // The other plugins prefer node a.
+        let pods = ["x cpu=200m node=b", "y cpu=200m node=c"];
+        let mut bench = Bench::with(config, &["a label=host:a", "b label=host:b", "c label=host:c"], &pods);
+        let (listers, named) = (&bench.listers, json!({"name": "e"}));
+        let class = json!({"metadata": named, "provisioner": "e", "volumeBindingMode": "WaitForFirstConsumer"});
+        listers.classes.apply(object(class));
+        listers.csi_drivers.apply(object(json!({"metadata": named, "spec": {"storageCapacity": true}})));
+        for (host, size) in [("a", "2Ei"), ("b", "7Ei"), ("c", "1Ei")] {
+            let term = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [host]}]});
+            if is_static {
+                let spec = json!({"storageClassName": "e", "capacity": {"storage": size},
+                    "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
+                let volume = json!({"metadata": {"name": host}, "spec": spec, "status": {"phase": "Available"}});
+                listers.volumes.apply(object(volume));
+            } else {
+                let free = json!({"metadata": {"name": host}, "storageClassName": "e", "capacity": size, "nodeTopology": term});
+                listers.capacities.apply(object(free));
+            }
+        }
+        let spec = json!({"storageClassName": "e", "resources": {"requests": {"storage": "1Ei"}}});
+        listers.claims.apply(object(json!({"metadata": {"name": "new", "namespace": "a"}, "spec": spec})));
+        assert_eq!(bench.schedule(&format!("p {}", using("new"))), expected, "{shape} {is_static}");
+    }
+}

@@ -72,7 +72,9 @@ impl Scoring {
             let score = match self.strategy {
                 Strategy::LeastAllocated => (capacity - used) * SCORE_MAX / capacity,
                 Strategy::MostAllocated => used * SCORE_MAX / capacity,
-                Strategy::RequestedToCapacityRatio => self.requested_to_capacity_ratio.at(used * 100 / capacity),
+                Strategy::RequestedToCapacityRatio => {
+                    interpolate(&self.requested_to_capacity_ratio.shape, used * 100 / capacity)
+                }
             };
             if score > 0 || !is_curve {
                 sum += score * resource.weight.max(1);
@@ -92,18 +94,16 @@ impl ScoredResource {
     }
 }
 
-impl Curve {
-    fn at(&self, utilization: i64) -> i64 {
-        let scaled = |point: &CurvePoint| point.score * (SCORE_MAX / 10);
-        let (below, above) = self.shape.split_at(self.shape.partition_point(|point| point.utilization < utilization));
-        match (below.last(), above.first()) {
-            (Some(from), Some(to)) => {
-                scaled(from)
-                    + (scaled(to) - scaled(from)) * (utilization - from.utilization)
-                        / (to.utilization - from.utilization)
-            }
-            (from, to) => from.or(to).map_or(0, scaled),
+/// The score of a curve at a utilization in percent.
+pub fn interpolate(shape: &[CurvePoint], utilization: i64) -> i64 {
+    let scaled = |point: &CurvePoint| point.score * (SCORE_MAX / 10);
+    let (below, above) = shape.split_at(shape.partition_point(|point| point.utilization < utilization));
+    match (below.last(), above.first()) {
+        (Some(from), Some(to)) => {
+            scaled(from)
+                + (scaled(to) - scaled(from)) * (utilization - from.utilization) / (to.utilization - from.utilization)
         }
+        (from, to) => from.or(to).map_or(0, scaled),
     }
 }
 

@@ -8,7 +8,9 @@ use api_client::volumes::{
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
@@ -147,17 +149,47 @@ impl PodClaims {
         if choices.is_none() {
             reasons.push(NO_VOLUME);
         }
-        let is_near =
-            |one: &Arc<CSIStorageCapacity>| matches_labels(one.node_topology.as_ref(), node.metadata.labels.as_ref());
         let mut provisioned =
             choices.iter().flatten().zip(&self.capacities).filter(|(choice, _)| matches!(choice, Choice::Provision(_)));
-        if provisioned.any(|(_, capacities)| capacities.as_ref().is_some_and(|all| !all.iter().any(is_near))) {
+        if provisioned
+            .any(|(_, capacities)| capacities.as_ref().is_some_and(|all| !all.iter().any(|one| is_near(one, node))))
+        {
             reasons.push(NO_CAPACITY);
         }
         if self.is_volume_gone {
             reasons.push(VOLUME_GONE);
         }
         choices.filter(|_| reasons.is_empty()).ok_or(reasons)
+    }
+
+    /// False if [`Self::utilizations`] is empty for every node.
+    pub fn has_known_storage(&self) -> bool {
+        !self.free.is_empty() || self.capacities.iter().any(Option::is_some)
+    }
+
+    /// For each storage class, the percentage of the node's storage that the waiting claims need. As in kube-scheduler, the
+    /// capacities of drivers count only if no claim gets an existing volume.
+    pub fn utilizations(&self, node: &Node) -> Vec<i64> {
+        let choices = self.choose_waiting(node).unwrap_or_default();
+        let has_volume = choices.iter().any(|choice| matches!(choice, Choice::Volume(..)));
+        let mut classes: BTreeMap<&str, (i128, i128)> = BTreeMap::new();
+        for (choice, capacities) in choices.iter().zip(&self.capacities) {
+            let (claim, size) = match choice {
+                Choice::Volume(claim, volume) => (claim, volume_bytes(volume)),
+                Choice::Provision(_) if has_volume => continue,
+                Choice::Provision(claim) => {
+                    let near = capacities.iter().flatten().filter(|one| is_near(one, node));
+                    (claim, near.filter_map(|one| bytes(one.capacity.as_ref()?)).max())
+                }
+            };
+            let Some(size) = size else { continue };
+            let (requested, offered) = classes.entry(class_of_claim(claim)).or_default();
+            *requested += requested_bytes(claim).unwrap_or(0);
+            // New volumes of a class share its capacity.
+            *offered = if has_volume { *offered + size } else { size };
+        }
+        let percent = |(requested, offered): (i128, i128)| i64::try_from((requested * 100).checked_div(offered)?).ok();
+        classes.into_values().map(|class| percent(class).unwrap_or(100)).collect()
     }
 
     fn choose_waiting(&self, node: &Node) -> Option<Vec<Choice>> {
@@ -193,10 +225,24 @@ fn requirements(claim: &PersistentVolumeClaim) -> usize {
 }
 
 fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
-    let wanted = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
-    let offered = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
-    let [wanted, offered] = [wanted, offered].map(|amount| amount?.0.parse().ok().map(Quantity::value));
-    offered >= wanted
+    capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref()).and_then(bytes) >= requested_bytes(claim)
+}
+
+fn is_near(capacity: &CSIStorageCapacity, node: &Node) -> bool {
+    matches_labels(capacity.node_topology.as_ref(), node.metadata.labels.as_ref())
+}
+
+fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<i128> {
+    bytes(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?)
+}
+
+fn volume_bytes(volume: &PersistentVolume) -> Option<i128> {
+    bytes(volume.spec.as_ref()?.capacity.as_ref()?.get("storage")?)
+}
+
+/// The result fits into 64 bits, so that sums and percentages cannot overflow.
+fn bytes(amount: &Amount) -> Option<i128> {
+    amount.0.parse().ok().map(Quantity::value).map(i128::from)
 }
 
 /// True if the class allows volumes on the node.
@@ -215,7 +261,6 @@ mod tests {
     use super::*;
     use k8s_openapi::serde::de::DeserializeOwned;
     use serde_json::{Value, json};
-    use std::collections::BTreeMap;
 
     #[derive(Default)]
     struct Cluster {
