@@ -1,7 +1,7 @@
 //! The selection of admission plugins, and their settings from an AdmissionConfiguration.
 
 use super::webhook_users::Users;
-use super::{event_rate_limit, node_selector, pod_security_config};
+use super::{event_rate_limit, node_selector, pod_security_config, quota};
 use crate::config::typed;
 use api_machinery::codec::{self, Format};
 use serde::Deserialize;
@@ -53,6 +53,7 @@ pub struct Plugins {
     pub(super) pod_security: pod_security_config::Config,
     pub(super) node_selectors: node_selector::Config,
     pub(super) event_limits: Vec<event_rate_limit::Limit>,
+    pub(super) quota: quota::Config,
     pub(super) mutating_users: Users,
     pub(super) validating_users: Users,
 }
@@ -113,6 +114,7 @@ impl Plugins {
                 self.node_selectors = serde_json::from_value(settings).map_err(|error| error.to_string())?
             }
             "EventRateLimit" => self.event_limits = event_rate_limit::read(settings)?,
+            "ResourceQuota" => self.quota = typed(settings, "apiserver.config.k8s.io", "ResourceQuotaConfiguration")?,
             "MutatingAdmissionWebhook" => self.mutating_users = Users::read(settings)?,
             "ValidatingAdmissionWebhook" => self.validating_users = Users::read(settings)?,
             _ => return Err("settings of this plugin are not supported".to_owned()),

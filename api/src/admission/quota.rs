@@ -6,11 +6,12 @@
 
 use crate::registry::{Cx, FieldManager, Kind, Part, Registry};
 use api_machinery::amounts::{self, Amounts};
-use api_machinery::quota::{self, Request};
+use api_machinery::quota::{self, Coverage, LimitedResource, Request};
 use api_machinery::status::Status;
 use api_machinery::value;
 use api_storage::{Companion, ListOptions, Stored};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,6 +27,13 @@ const NAMESPACES_MAX: usize = 1_000;
 const QUOTAS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Manager of the usage in `metadata.managedFields`.
 const MANAGER: &str = "kube-apiserver";
+
+/// A ResourceQuotaConfiguration.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct Config {
+    limited_resources: Vec<LimitedResource>,
+}
 
 /// Orders the requests of this server that change the same quotas. Otherwise most of their transactions would conflict.
 #[derive(Debug, Default)]
@@ -86,7 +94,7 @@ impl Quotas {
 /// Charges a create or an update of the final object to the quotas of its namespace. `old` is `None` for a create.
 ///
 /// # Errors
-/// The object exceeds a quota, or does not have the amounts that a quota limits.
+/// The object exceeds a quota, needs one that is missing, or does not have the amounts that a quota limits.
 pub(crate) async fn charge(
     registry: &Registry,
     kind: &Kind,
@@ -100,11 +108,14 @@ pub(crate) async fn charge(
         return Ok(Charges::default());
     }
     let cached = super::stored_in(registry, "resourcequotas", cx.namespace).await?;
-    let Some(quotas) = registry.kinds().stored("", "resourcequotas").filter(|_| !cached.is_empty()) else {
+    let coverage = Coverage::needed(&registry.plugins().quota.limited_resources, &request);
+    let applies = !cached.is_empty() || !coverage.is_empty();
+    let Some(quotas) = registry.kinds().stored("", "resourcequotas").filter(|_| applies) else {
         return Ok(Charges::default());
     };
     let is_free = super::with_rules(registry, cx, &cached, || {
-        let used = quota::charge(&decode(quotas, &cached, &request)?, &request);
+        let decoded = decode(quotas, &cached, &request)?;
+        let used = coverage.check(&decoded, &request).and_then(|()| quota::charge(&decoded, &request));
         Ok(used.is_ok_and(|used| cx.dry_run || used.iter().all(Option::is_none)))
     })
     .await?;
@@ -113,13 +124,13 @@ pub(crate) async fn charge(
     }
     let mut turn = registry.quotas().turn(cx.namespace).await?;
     let mut current = turn.update(super::stored_in(registry, "resourcequotas", cx.namespace).await?);
-    let mut charged = evaluate(registry, cx, quotas, &current, &request).await?;
+    let mut charged = evaluate(registry, cx, quotas, &current, &request, &coverage).await?;
     // A quota can have been raised or deleted, or its usage lowered, since the cache was updated.
     if charged.is_err() || std::mem::take(&mut turn.is_cache_old) {
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let listed = quotas.store()?.list(options).await.map_err(|error| quotas.status(&error, ""))?;
         current = turn.update(listed.items);
-        charged = evaluate(registry, cx, quotas, &current, &request).await?;
+        charged = evaluate(registry, cx, quotas, &current, &request, &coverage).await?;
     }
     let changes = charged.map_err(|why| Status::forbidden(kind.resource(), super::name_of(new), why))?;
     if cx.dry_run {
@@ -151,10 +162,11 @@ async fn evaluate(
     kind: &Kind,
     quotas: &[Arc<Stored>],
     request: &Request<'_>,
+    coverage: &Coverage<'_>,
 ) -> Result<Result<Vec<Companion>, String>, Status> {
     let work = || {
         let decoded = decode(kind, quotas, request)?;
-        let used = match quota::charge(&decoded, request) {
+        let used = match coverage.check(&decoded, request).and_then(|()| quota::charge(&decoded, request)) {
             Ok(used) => used,
             Err(why) => return Ok(Err(why)),
         };

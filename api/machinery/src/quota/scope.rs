@@ -7,6 +7,9 @@ use crate::value::{get, i64_at, items_at, str_or_empty};
 use serde_json::Value;
 use std::cell::OnceCell;
 
+/// Name, operator and values.
+pub(super) type Scope<'a> = (&'a str, &'a str, &'a [Value]);
+
 /// Results for the scopes that read long lists of one pod. Any number of quotas can repeat a scope any number of times.
 #[derive(Default)]
 pub(super) struct ScopeCache {
@@ -26,10 +29,29 @@ pub(super) fn is_in_scope_cached(
     object: &Value,
     cache: &ScopeCache,
 ) -> bool {
+    scopes(spec).all(|scope| has_scope(scope, resource, object, cache))
+}
+
+pub(super) fn scopes(spec: &Value) -> impl Iterator<Item = Scope<'_>> {
+    let named = items_at(spec, &["scopes"]).iter().map(|name| (name.as_str().unwrap_or_default(), "Exists", &[][..]));
+    let selected = items_at(spec, &["scopeSelector", "matchExpressions"]).iter();
+    named.chain(
+        selected.map(|one| {
+            (str_or_empty(one, &["scopeName"]), str_or_empty(one, &["operator"]), items_at(one, &["values"]))
+        }),
+    )
+}
+
+pub(super) fn has_scope(
+    (scope, operator, values): Scope<'_>,
+    resource: GroupResource<'_>,
+    object: &Value,
+    cache: &ScopeCache,
+) -> bool {
     let best_effort = || *cache.best_effort.get_or_init(|| is_best_effort(object));
     let cross_namespace =
         || *cache.cross_namespace.get_or_init(|| selects_other_namespaces(&object["spec"]["affinity"]));
-    let has = |scope: &str, operator: &str, values: &[Value]| match (Rules::of(resource), scope) {
+    match (Rules::of(resource), scope) {
         (Rules::Pods, "Terminating") => is_terminating(object),
         (Rules::Pods, "NotTerminating") => !is_terminating(object),
         (Rules::Pods, "BestEffort") => best_effort(),
@@ -41,13 +63,7 @@ pub(super) fn is_in_scope_cached(
         }
         (Rules::Claims, "VolumeAttributesClass") => selects(operator, values, &volume_classes(object)),
         _ => false,
-    };
-    let scopes = items_at(spec, &["scopes"]).iter().all(|scope| has(scope.as_str().unwrap_or_default(), "Exists", &[]));
-    scopes
-        && items_at(spec, &["scopeSelector", "matchExpressions"]).iter().all(|one| {
-            let of = |key| str_or_empty(one, &[key]);
-            has(of("scopeName"), of("operator"), items_at(one, &["values"]))
-        })
+    }
 }
 
 /// True if the pod ends by itself.

@@ -199,3 +199,44 @@ async fn the_decoded_quotas_of_a_namespace_have_a_memory_limit() {
         assert!(code == 403 && message.contains(want), "{code}: {message}");
     }
 }
+
+async fn server_limiting(resource: Value) -> Server {
+    let config = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ResourceQuotaConfiguration",
+        "limitedResources": [resource]});
+    super::plugins::server_with("", "", json!([{"name": "ResourceQuota", "configuration": config}])).await
+}
+
+// proves: EX-26
+#[tokio::test]
+async fn a_limited_resource_needs_a_quota_unless_its_usage_stays() {
+    let server = server_limiting(json!({"resource": "persistentvolumeclaims", "matchContains": ["storage"]})).await;
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
+    let claim = json!({"metadata": {"name": "c"}, "spec": spec});
+    for (name, limit) in [("other", "persistentvolumeclaims"), ("q", "requests.storage")] {
+        let (.., message) = server.post(claims, &claim).await.rejection();
+        assert!(message.ends_with("forbidden: insufficient quota to consume: requests.storage"), "{message}");
+        create_quota(&server, name, json!({limit: "1"})).await;
+    }
+    server.post(claims, &claim).await.expect(201);
+    server.delete(&format!("{QUOTAS}/q")).await.expect(200);
+    wait_for_quotas(&server).await;
+    server.patch(&format!("{claims}/c"), "merge-patch", &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(200);
+}
+
+// proves: EX-26
+#[tokio::test]
+async fn a_limited_priority_class_needs_a_quota_that_selects_it() {
+    let scopes = |class: &str| json!([{"scopeName": "PriorityClass", "operator": "In", "values": [class]}]);
+    let server = server_limiting(json!({"resource": "pods", "matchScopes": scopes("system-node-critical")})).await;
+    server.post(PODS, &pod("ordinary")).await.expect(201);
+    let mut critical = pod("critical");
+    critical["spec"]["priorityClassName"] = json!("system-node-critical");
+    for class in ["other", "system-node-critical"] {
+        let (.., message) = server.post(PODS, &critical).await.rejection();
+        assert!(message.ends_with("match these scopes: [{PriorityClass In [system-node-critical]}]"), "{message}");
+        let spec = json!({"scopeSelector": {"matchExpressions": scopes(class)}});
+        server.post(QUOTAS, &json!({"metadata": {"name": class}, "spec": spec})).await.expect(201);
+    }
+    server.post(PODS, &critical).await.expect(201);
+}
