@@ -87,6 +87,7 @@ impl Error {
             Self::Status(code) => code.is_server_error() || *code == StatusCode::TOO_MANY_REQUESTS,
             Self::Tls(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
             Self::Http(_) => true,
+            Self::Body(error) => error.is::<hyper::Error>(),
             _ => false,
         }
     }

@@ -1,6 +1,6 @@
 //! An HTTPS server on the loopback interface that tests use as a webhook.
 
-use ::http::header::{AUTHORIZATION, HeaderValue};
+use ::http::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderValue};
 use ::http::{Request, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -65,13 +65,19 @@ impl Server {
                         let body =
                             serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
                         let content = shared.0(&path, &body);
-                        let response = Full::new(Bytes::from(content.to_string()));
+                        let text = content.to_string();
+                        // For `cut`, the connection ends before the announced length. `map_frame` hides the real one from hyper.
+                        let length = text.len() + usize::from(content == "cut");
+                        let response = Full::new(Bytes::from(text)).map_frame(|frame| frame);
                         shared.1.lock().push(Seen { path: path.clone(), body, authorization, port: client.port() });
                         if path == "/hang" || content == "hang" {
                             std::future::pending::<()>().await;
                         }
                         let fails = path == "/fail" || content == "unready";
-                        Response::builder().status(if fails { 500 } else { 200 }).body(response)
+                        Response::builder()
+                            .status(if fails { 500 } else { 200 })
+                            .header(CONTENT_LENGTH, length)
+                            .body(response)
                     }
                 });
                 connections

@@ -451,11 +451,14 @@ async fn a_long_selector_does_not_skip_an_authorization_webhook_that_repeats_the
 
 #[tokio::test]
 async fn one_failed_call_does_not_skip_the_denial_of_an_authorization_webhook() {
-    let failure = Mutex::new(Some(json!("unready")));
-    let server =
-        Server::start(move |_, _| failure.lock().take().unwrap_or_else(|| json!({"status": {"denied": true}}))).await;
-    let authorizer = Authorizer::default();
-    add_webhook(&authorizer, &server);
-    let user = UserInfo::new("jane", ["dev"]);
-    assert!(authorizer.decide(&Attributes::on_object(&user, "get", "", "secrets", "a")).await.denied);
+    for kind in ["unready", "cut"] {
+        let failure = Mutex::new(Some(json!(kind)));
+        let server =
+            Server::start(move |_, _| failure.lock().take().unwrap_or_else(|| json!({"status": {"denied": true}})))
+                .await;
+        let authorizer = Authorizer::default();
+        add_webhook(&authorizer, &server);
+        let user = UserInfo::new("jane", ["dev"]);
+        assert!(authorizer.decide(&Attributes::on_object(&user, "get", "", "secrets", "a")).await.denied, "{kind}");
+    }
 }
