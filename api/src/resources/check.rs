@@ -326,11 +326,11 @@ pub(crate) fn immutable(new: &Value, old: &Value, path: &Path, errors: &mut Erro
     errors.append(meta::validate_immutable_field(Some(new), Some(old), path));
 }
 
-/// As [`immutable`], for a value that kube-apiserver shows as its internal type `kind`.
+/// As [`immutable`], for a value that kube-apiserver shows as its internal type `kind`. An empty struct differs from an absent one.
 pub(crate) fn immutable_shown(new: &Value, old: &Value, kind: &str, path: &Path, errors: &mut ErrorList) {
     if kind.is_empty() {
         immutable(new, old, path, errors);
-    } else if !same(new, old) {
+    } else if new.is_object() != old.is_object() || !same(new, old) {
         // The value is not copied into the error: with its defaults it can occupy 100 MB.
         errors.push(Error::invalid(path, Value::Null, IMMUTABLE).shown(Schema::internal_line(kind, new)));
     }

@@ -51,3 +51,11 @@ async fn only_the_node_affinity_of_a_gated_pod_or_suspended_job_can_change() {
         assert_eq!(change("/apis/batch/v1/namespaces/default/jobs", job, job_patch).await.0, code, "{old} {new}");
     }
 }
+
+#[tokio::test]
+async fn a_job_cannot_get_an_empty_failure_policy() {
+    let pod = json!({"spec": {"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"}});
+    let job = json!({"spec": {"podReplacementPolicy": "Failed", "template": pod}});
+    let patch = json!({"spec": {"podFailurePolicy": {}}});
+    assert_eq!(change("/apis/batch/v1/namespaces/default/jobs", job, patch).await.0, 422);
+}
