@@ -68,6 +68,7 @@ impl Object {
         self.metadata.annotations.selected_node.as_deref()
     }
 
+    /// Must find the node of every volume that `admission/machine_volumes.rs` lets a machine write.
     fn node_of_volume(&self) -> Option<&str> {
         let requirement = &self.spec.node_affinity["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
         let is_provisioned = self.metadata.annotations.provisioned_by.as_deref() == Some(PROVISIONER);

@@ -2,6 +2,7 @@
 //!
 //! Comparisons do not know the types of their values, so fields are identified by name. A name does not count if any built-in type
 //! uses it for a map or a plain struct, as with `resources`, because clients add and omit such empty values freely.
+//! The exceptions are `selector` and `podSelector`.
 
 use crate::schema::{Definition, Schema, Shape};
 use std::collections::HashMap;

@@ -38,7 +38,7 @@ impl Strategy for DaemonSet {
 
     fn default(&self, object: &mut Value) {
         default_template(object);
-        // Already set here, so that it gets an owner, as in kube-apiserver.
+        // A placeholder, so that `managedFields` lists the annotation as in kube-apiserver. The preparation sets its value.
         if annotation(object, TEMPLATE_GENERATION).is_none() {
             meta::set_annotation(object, TEMPLATE_GENERATION, "0");
         }

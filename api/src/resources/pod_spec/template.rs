@@ -51,7 +51,7 @@ pub(crate) fn validate_selected(template: &Value, selector: &LabelSelector, path
 /// Validates a template unless it equals the stored one, `old`. An imported workload can be older than a rule, and must still accept
 /// a new number of replicas and the removal of its finalizers.
 pub(crate) fn validate_changed_template(template: &Value, old: Option<&Value>, path: &Path, errors: &mut ErrorList) {
-    // The comparison is exact, because an added empty struct, such as `preStop: {}`, can be invalid.
+    // The comparison is exact, because `same` ignores some empty values, which can be invalid.
     if old != Some(template) {
         validate_template_spec(template, path, errors);
     }

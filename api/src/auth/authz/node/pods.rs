@@ -177,6 +177,7 @@ impl Pods {
             return related.by_pod.values().any(|(_, objects)| contains(objects));
         }
         // Only these references can be removed from a pod, so they count only for the revision that they were collected from.
+        // If a pod changes after each collection of a request, that request is denied, and the node has to repeat it.
         let Some(members) = self.store.members(NODE_NAME, node) else { return false };
         members.objects().any(|pod| {
             let known = related.by_pod.get(pod.uid());
