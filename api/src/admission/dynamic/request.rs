@@ -157,7 +157,7 @@ fn is_exempt(kind: &Kind) -> bool {
         && !configures_webhooks(kind)
 }
 
-/// True for the kinds that pass policies but no webhooks, so that a broken webhook can be removed.
+/// True for the kinds that policies check but webhooks do not, so that a broken webhook can be removed.
 pub(super) fn configures_webhooks(kind: &Kind) -> bool {
     matches!(kind.key(), (GROUP, "mutatingwebhookconfigurations" | "validatingwebhookconfigurations"))
 }
