@@ -8,7 +8,7 @@ use crate::http::{Body, BoxError};
 use crate::registry::Kind;
 use api_machinery::list;
 use api_machinery::schema::protobuf;
-use api_storage::Stored;
+use api_storage::{EncodingKey, Stored};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
@@ -20,11 +20,13 @@ use std::vec;
 
 /// Average distance between two objects that [`is_boundary`] selects.
 const BOUNDARY_DISTANCE_BYTES: u64 = 2 * SEGMENT_BYTES as u64;
+/// About the number of pods in a large frame; see [`Stored::preload`].
+const PRELOADED_ITEMS: usize = 64;
 
 pub(super) enum Format {
     Json(ItemForm),
-    /// The encoded items, in the order of [`List::items`].
-    Protobuf(vec::IntoIter<Bytes>),
+    /// All items must already have the encoding with this key.
+    Protobuf(EncodingKey),
 }
 
 /// A list that is ready to be sent.
@@ -41,7 +43,7 @@ pub(super) struct List {
 
 impl List {
     pub(super) fn into_body(self, kind: &Kind) -> Body {
-        let Self { mut head, items, mut format, bytes, size_hint } = self;
+        let Self { mut head, items, format, bytes, size_hint } = self;
         if bytes <= FRAME_BYTES {
             head.reserve(bytes);
             items.iter().enumerate().for_each(|(at, item)| format.write_item(at == 0, item, &mut head));
@@ -49,8 +51,7 @@ impl List {
             return Body::full(head);
         }
         let size = FrameSize::for_list(bytes);
-        let message_bytes = if let Format::Protobuf(_) = format { size_of::<Bytes>() } else { 0 };
-        let occupied_bytes = size.bytes() + items.capacity() * (size_of::<Arc<Stored>>() + message_bytes);
+        let occupied_bytes = size.bytes() + items.capacity() * size_of::<Arc<Stored>>();
         let items = Arc::new(Items(Mutex::new(items.into_iter())));
         let kept: Weak<dyn Kept> = Arc::<Items>::downgrade(&items);
         let api_version = kind.api_version.to_string();
@@ -70,10 +71,10 @@ impl List {
 }
 
 impl Format {
-    fn write_item(&mut self, is_first: bool, item: &Stored, out: &mut BytesMut) {
+    fn write_item(&self, is_first: bool, item: &Stored, out: &mut BytesMut) {
         match self {
             Self::Json(form) => form.write(is_first, item, out),
-            Self::Protobuf(messages) => protobuf::write_item(&messages.next().expect("each item has a message"), out),
+            Self::Protobuf(key) => protobuf::write_item(item.encoding(*key).expect("each item has a message"), out),
         }
     }
 
@@ -125,6 +126,7 @@ impl Frames {
         if items.len() > 0 {
             out.reserve(self.size.capacity_bytes().saturating_sub(out.len()));
         }
+        Stored::preload(items.as_slice().iter().take(PRELOADED_ITEMS));
         while out.len() < self.size.bytes()
             && let Some(item) = items.next()
         {
@@ -181,9 +183,6 @@ impl Segmented for Frames {
         let count = self.segment_items.take().expect("a segment was begun");
         self.is_first = false;
         self.items.0.lock().by_ref().take(count).for_each(drop);
-        if let Format::Protobuf(messages) = &mut self.format {
-            messages.by_ref().take(count).for_each(drop);
-        }
     }
 }
 

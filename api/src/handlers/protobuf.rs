@@ -50,11 +50,14 @@ pub(super) fn object(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
     Ok(protobuf::envelope(&shown.api_version, &shown.info.kind, &message).into())
 }
 
+fn message_key(shown: &Kind) -> EncodingKey {
+    if shown.strategy.form().is_some() { form_key(shown, Encoding::Protobuf) } else { MESSAGE }
+}
+
 /// The message of a stored object without its kind, as it is in lists.
 fn message(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
     let form = shown.strategy.form();
-    let key = if form.is_some() { form_key(shown, Encoding::Protobuf) } else { MESSAGE };
-    let bytes = stored.encoded(key, |stored| encode(shown, form, stored).unwrap_or_default());
+    let bytes = stored.encoded(message_key(shown), |stored| encode(shown, form, stored).unwrap_or_default());
     // Every object has at least a name.
     if bytes.is_empty() {
         let error = format!("failed to encode {stored:?} as protobuf");
@@ -83,18 +86,22 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
 /// # Errors
 /// 500 if a stored object does not fit the schema.
 pub(super) async fn list(shown: &Kind, page: ListPage, pace: &mut Pace) -> Result<Response<Body>, Status> {
-    let mut messages = Vec::with_capacity(page.items.len());
+    let (key, mut items_bytes) = (message_key(shown), 0);
     for item in &page.items {
-        // The messages belong to the objects, not to this list.
-        pace.before(item, 0).await;
-        messages.push(message(shown, item)?);
+        items_bytes += if let Some(message) = item.encoding(key).filter(|message| !message.is_empty()) {
+            protobuf::item_bytes(message)
+        } else {
+            // The messages belong to the objects, not to this list.
+            pace.before(item, 0).await;
+            protobuf::item_bytes(&message(shown, item)?)
+        };
     }
-    let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &list_body::meta(&page), &messages);
-    let bytes = head.len() + messages.iter().map(|message| protobuf::item_bytes(message)).sum::<usize>();
+    let head = protobuf::list_head(&shown.api_version, &shown.info.list_kind, &list_body::meta(&page), items_bytes);
+    let bytes = head.len() + items_bytes;
     let list = List {
         head: head.as_slice().into(),
         items: page.items,
-        format: Format::Protobuf(messages.into_iter()),
+        format: Format::Protobuf(key),
         bytes,
         size_hint: SizeHint::with_exact(bytes as u64),
     };

@@ -149,7 +149,7 @@ impl WatchItem {
 
     /// A derived encoding, such as a Table event. Made on the first call and then shared.
     pub fn encoded(&self, key: EncodingKey, make: impl FnOnce(&Self) -> Bytes) -> Bytes {
-        self.encodings.get_or_make(key, || make(self))
+        self.encodings.get_or_make(key, || make(self)).clone()
     }
 
     fn encode_wire(&self) -> Bytes {

@@ -10,6 +10,8 @@ use api_machinery::partial::{self, MetaVersion};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde_json::Value;
+use std::hint::black_box;
+use std::iter::successors;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -246,7 +248,21 @@ impl Stored {
 
     /// A derived encoding. Made on the first call and then shared.
     pub fn encoded(&self, key: EncodingKey, make: impl FnOnce(&Self) -> Bytes) -> Bytes {
-        self.encodings.get_or_make(key, || make(self))
+        self.encodings.get_or_make(key, || make(self)).clone()
+    }
+
+    /// The result of an earlier call of [`Self::encoded`]. It stays available as long as the object.
+    pub fn encoding(&self, key: EncodingKey) -> Option<&[u8]> {
+        self.encodings.finished().find(|(found, _)| *found == key).map(|(_, bytes)| &bytes[..])
+    }
+
+    /// Loads the fields that a list reads into the CPU's cache. In this short loop, the CPU waits for many objects at once. A loop
+    /// that also changes reference counts waits for each one in turn.
+    pub fn preload<'a>(objects: impl IntoIterator<Item = &'a Arc<Self>>) {
+        for object in objects {
+            let encoded_bytes = object.encodings.first.get().map(|(_, bytes)| bytes.len());
+            black_box((Arc::strong_count(object), object.json_bytes_max(), object.resource_version, encoded_bytes));
+        }
     }
 
     /// The result of [`Self::add_view`] with this key, if it is still kept.
@@ -295,24 +311,32 @@ impl std::fmt::Debug for Stored {
     }
 }
 
-/// Derived encodings of one value, made on request.
+/// Derived encodings of one value, made on request. This is a linked list that only grows, so readers need no lock.
 #[derive(Default)]
-pub(crate) struct Encodings(Mutex<Vec<(EncodingKey, Bytes)>>);
+pub(crate) struct Encodings {
+    first: OnceLock<(EncodingKey, Bytes)>,
+    rest: OnceLock<Box<Encodings>>,
+}
 
 impl Encodings {
-    pub(crate) fn get_or_make(&self, key: EncodingKey, make: impl FnOnce() -> Bytes) -> Bytes {
-        let mut made = self.0.lock();
-        if let Some((_, bytes)) = made.iter().find(|(candidate, _)| *candidate == key) {
-            return bytes.clone();
+    pub(crate) fn get_or_make(&self, key: EncodingKey, make: impl FnOnce() -> Bytes) -> &Bytes {
+        let (mut list, mut make) = (self, Some(make));
+        loop {
+            let (found, bytes) = list.first.get_or_init(|| (key, make.take().expect("a new entry ends the loop")()));
+            if *found == key {
+                return bytes;
+            }
+            list = list.rest.get_or_init(Box::default);
         }
-        let bytes = make();
-        made.push((key, bytes.clone()));
-        bytes
     }
 
-    /// Total length; 0 while an encoding is being made, which can take too long to wait for.
+    /// Total length of the finished encodings.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.try_lock().map_or(0, |made| made.iter().map(|(_, bytes)| bytes.len()).sum())
+        self.finished().map(|(_, bytes)| bytes.len()).sum()
+    }
+
+    fn finished(&self) -> impl Iterator<Item = &(EncodingKey, Bytes)> {
+        successors(Some(self), |list| list.rest.get().map(Box::as_ref)).filter_map(|list| list.first.get())
     }
 }
 

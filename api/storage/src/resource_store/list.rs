@@ -23,6 +23,8 @@ const CHUNK_OBJECTS_MAX: i64 = 10_000;
 pub(super) const TURN_OBJECTS: usize = 4_096;
 /// An object from the store counts as another object per this many [`read_cost_bytes`].
 const VISIT_BYTES: usize = 64;
+/// Objects that are added to a page at once; see [`Stored::preload`].
+const PRELOADED_OBJECTS: usize = 128;
 
 /// A list request after its token and revision have been decoded.
 struct Query<'a> {
@@ -46,6 +48,12 @@ async fn count_visit(predicate: &Predicate, visits: &mut usize) {
 }
 
 impl ListPage {
+    /// Moves the objects to the end of the page.
+    fn append(&mut self, objects: &mut Vec<&Arc<Stored>>) {
+        Stored::preload(objects.iter().copied());
+        self.items.extend(objects.drain(..).cloned());
+    }
+
     /// Keeps the items that match. Yields to other tasks as often as a list with this predicate.
     pub async fn retain(&mut self, predicate: &Predicate) {
         let mut visits = 0;
@@ -147,14 +155,17 @@ impl ResourceStore {
         let mut page = ListPage { resource_version: snapshot.revision, ..Default::default() };
         let everything = query.scope.predicate.matches_all();
         let mut objects = snapshot.objects.range::<_, [u8]>(bounds(&query.rest)).map(|(_, object)| object);
-        let mut visits = 0;
+        let (mut matches, mut visits) = (Vec::new(), 0);
         while let Some(object) = objects.next() {
             count_visit(&query.scope.predicate, &mut visits).await;
             if !everything && !query.scope.predicate.matches(object) {
                 continue;
             }
-            page.items.push(Arc::clone(object));
-            if query.limit > 0 && page.items.len() == query.limit {
+            matches.push(object);
+            if matches.len() == PRELOADED_OBJECTS {
+                page.append(&mut matches);
+            }
+            if page.items.len() + matches.len() == query.limit {
                 // With selectors the number is not reported, so one object is enough.
                 let mut remaining = i64::from(objects.next().is_some());
                 while everything && remaining > 0 && objects.next().is_some() {
@@ -167,6 +178,7 @@ impl ResourceStore {
                 break;
             }
         }
+        page.append(&mut matches);
         page
     }
 

@@ -44,6 +44,28 @@ fn a_derived_encoding_is_made_once() {
 }
 
 #[test]
+fn threads_that_ask_for_encodings_in_any_order_make_each_one_once() {
+    let (object, made) = (&stored(&pod(), 1), &AtomicU64::new(0));
+    let (names, own_bytes) = (["a", "b", "c", "d"], object.kept_bytes());
+    let encode = |name: &'static str| {
+        made.fetch_add(1, Relaxed);
+        Bytes::from(name)
+    };
+    std::thread::scope(|scope| {
+        for first in 0..names.len() {
+            scope.spawn(move || {
+                for name in names.into_iter().cycle().skip(first).take(names.len()) {
+                    assert_eq!(object.encoded(EncodingKey(name), |_| encode(name)), name);
+                    assert_eq!(object.encoding(EncodingKey(name)), Some(name.as_bytes()));
+                }
+            });
+        }
+    });
+    assert_eq!((made.load(Relaxed), object.kept_bytes()), (4, own_bytes + 4));
+    assert_eq!(object.encoding(EncodingKey("e")), None);
+}
+
+#[test]
 fn an_old_version_counts_its_share_of_its_views() {
     let object = stored(&pod(), 1);
     let own_bytes = object.kept_bytes();

@@ -75,8 +75,8 @@ fn head(api_version: &str, kind: &str, message_bytes: usize, capacity: usize) ->
     out.into_bytes()
 }
 
-/// The part of a list before its items, which [`write_item`] appends.
-pub fn list_head(api_version: &str, kind: &str, meta: &ListMeta<'_>, items: &[impl AsRef<[u8]>]) -> Vec<u8> {
+/// The part of a list before its items, which [`write_item`] appends. `items_bytes` is the sum of their [`item_bytes`].
+pub fn list_head(api_version: &str, kind: &str, meta: &ListMeta<'_>, items_bytes: usize) -> Vec<u8> {
     let mut metadata = Message::default();
     metadata.message(1, |out| {
         if meta.resource_version > 0 {
@@ -88,7 +88,7 @@ pub fn list_head(api_version: &str, kind: &str, meta: &ListMeta<'_>, items: &[im
         }
     });
     let metadata = metadata.into_bytes();
-    let bytes = metadata.len() + items.iter().map(|item| item_bytes(item.as_ref())).sum::<usize>();
+    let bytes = metadata.len() + items_bytes;
     let mut out = head(api_version, kind, bytes, metadata.len());
     out.extend_from_slice(&metadata);
     out
