@@ -8,6 +8,7 @@ mod checker;
 mod collections;
 mod compare;
 mod cost;
+mod devices;
 mod estimate;
 mod eval;
 mod lexer;

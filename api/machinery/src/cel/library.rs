@@ -12,7 +12,7 @@ mod network;
 mod operators;
 pub(super) mod pattern;
 mod printf;
-mod quantities;
+pub(super) mod quantities;
 mod semver;
 mod strings;
 pub(super) mod time;

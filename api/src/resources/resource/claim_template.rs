@@ -79,12 +79,12 @@ impl Strategy for ResourceClaimTemplate {
         errors
     }
 
-    fn is_slow_to_validate(&self, new: &Value, _old: Option<&Value>) -> bool {
-        spec::has_long_selectors(&new["spec"]["spec"])
+    fn is_slow_to_validate(&self, new: &Value, old: Option<&Value>) -> bool {
+        old.is_none() && spec::has_long_selectors(&new["spec"]["spec"])
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
-        let mut errors = self.validate(new);
+        let mut errors = ErrorList::new();
         check::immutable(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
         errors
     }
@@ -126,5 +126,15 @@ mod tests {
         named["spec"]["metadata"] = json!({"name": "x", "labels": {"a": "b"}});
         assert_eq!(errors_of(&ResourceClaimTemplate, named), ["spec.metadata.name: Forbidden: cannot be set"]);
         assert_eq!(row(&ResourceClaimTemplate, &good, "2026-01-01T00:00:01Z"), "a | 1s");
+    }
+
+    #[test]
+    fn an_update_checks_only_that_the_spec_is_unchanged() {
+        let template = |expression: &str| {
+            let exactly = json!({"deviceClassName": "gpu", "selectors": [{"cel": {"expression": expression}}]});
+            json!({"spec": {"spec": {"devices": {"requests": [{"name": "r", "exactly": exactly}]}}}})
+        };
+        assert!(ResourceClaimTemplate.validate_update(&template("nothing"), &template("nothing")).is_empty());
+        assert!(!ResourceClaimTemplate.validate_update(&template("true"), &template("false")).is_empty());
     }
 }

@@ -59,10 +59,13 @@ impl Strategy for DeviceClass {
 fn validate(spec: &Value, old: Option<&Value>) -> ErrorList {
     let mut errors = ErrorList::new();
     let path = Path::root("spec");
-    rules::selectors(spec, &mut Allowance::small(), &path, &mut errors);
-    let is_stored = old.is_some_and(|old| same(&old["config"], &spec["config"]));
+    let is_stored = |field: &str| old.is_some_and(|old| same(&old[field], &spec[field]));
+    if !is_stored("selectors") {
+        rules::selectors(spec, &mut Allowance::small(), &path, &mut errors);
+    }
+    let is_config_stored = is_stored("config");
     items(spec, "config", CONFIGS_MAX, &path, &mut errors, |config, path, errors| {
-        rules::configuration(config, is_stored, path, errors);
+        rules::configuration(config, is_config_stored, path, errors);
     });
     let resource = text(spec, "extendedResourceName");
     if has(spec, "extendedResourceName") && !is_extended(resource) {
@@ -97,5 +100,39 @@ mod tests {
             assert_eq!(errors_of(&DeviceClass, class(spec)).join("; "), wanted);
         }
         assert_eq!(row(&DeviceClass, &class(json!({})), "2026-01-01T00:00:01Z"), "a | 1s");
+    }
+
+    fn selecting(expression: &str) -> Value {
+        json!({"metadata": {"name": "a"}, "spec": {"selectors": [{"cel": {"expression": expression}}]}})
+    }
+
+    #[test]
+    fn the_types_and_the_cost_of_a_selector_are_checked() {
+        let loops = |depth: usize| format!("{}true{}", "device.attributes.all(a, ".repeat(depth), ")".repeat(depth));
+        let errors = |expression: &str| errors_of(&DeviceClass, selecting(expression)).join("; ");
+        for (expression, wanted) in [
+            ("device.drivr == 'x.io'", "undefined field 'drivr'"),
+            ("device.driver", "must evaluate to bool or the unknown type, not string"),
+            ("device.capacity['x.io'].memory > 1", "applied to '(kubernetes.Quantity, int)'"),
+            (&loops(4), "Forbidden: too complex, exceeds cost limit"),
+        ] {
+            assert!(errors(expression).contains(wanted), "{expression}: {}", errors(expression));
+        }
+        for expression in [
+            "device.attributes['x.io'].healthy",
+            "device.attributes['x.io'].version.isGreaterThan(semver('1.0.0')) && !device.allowMultipleAllocations",
+            "device.capacity['x.io'].?memory.orValue(quantity('0')).compareTo(quantity('1Gi')) >= 0",
+            "cel.bind(own, device.attributes['x.io'], 'model' in own && own.model.startsWith('a'))",
+            &loops(3),
+        ] {
+            assert_eq!(errors(expression), "");
+        }
+    }
+
+    #[test]
+    fn an_update_may_keep_invalid_selectors_but_not_add_them() {
+        let invalid = selecting("nothing");
+        assert!(DeviceClass.validate_update(&invalid, &invalid).is_empty());
+        assert!(!DeviceClass.validate_update(&invalid, &selecting("true")).is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::resources::check;
 use crate::resources::value::{child, default_absent, has, items_mut, list, null_if_empty, text, texts};
-use api_machinery::cel::{Allowance, Program, Type};
+use api_machinery::cel::{Allowance, Program};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use serde_json::Value;
@@ -132,8 +132,14 @@ pub(super) fn selectors(object: &Value, allowance: &mut Allowance, path: &Path, 
         let (expression, path) = (text(&selector["cel"], "expression"), path.child("cel").child("expression"));
         if expression.len() > EXPRESSION_BYTES_MAX {
             errors.push(Error::too_long(&path, EXPRESSION_BYTES_MAX));
-        } else if let Err(message) = Program::compile_within(expression, &[("device", Type::Dyn)], allowance) {
-            errors.push(Error::invalid(&path, expression, message));
+            return;
+        }
+        match Program::compile_device_selector(expression, allowance) {
+            Ok(program) if program.is_too_complex_for_devices() => {
+                errors.push(Error::forbidden(&path, "too complex, exceeds cost limit"))
+            }
+            Ok(_) => {}
+            Err(message) => errors.push(Error::invalid(&path, expression, message)),
         }
     });
 }

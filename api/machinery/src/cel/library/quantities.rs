@@ -4,7 +4,7 @@ use super::{Args, Opaque, Table};
 use crate::cel::{Outcome, Val, failed, no_overload};
 use crate::quantity::{Format, Quantity};
 
-pub(super) const TYPE: &str = "kubernetes.Quantity";
+pub(in crate::cel) const TYPE: &str = "kubernetes.Quantity";
 
 pub(super) const TABLE: Table = &[
     ("quantity(string) Quantity", |a| a.str(0)?.parse().map(Val::quantity).map_err(failed)),

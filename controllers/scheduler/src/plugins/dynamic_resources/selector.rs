@@ -1,7 +1,7 @@
 //! Evaluates the CEL expressions that select devices.
 
 use super::inventory::Offer;
-use api_machinery::cel::{Allowance, Budget, EvalError, Program, Type, Val};
+use api_machinery::cel::{Allowance, Budget, EvalError, Program, Val};
 use k8s_openapi::api::resource::v1::DeviceAttribute;
 use std::collections::BTreeMap;
 
@@ -35,14 +35,7 @@ impl Compiler {
         if self.bytes > SELECTOR_BYTES_MAX {
             return Err(format!("the selectors of the pod's claims have more than {SELECTOR_BYTES_MAX} bytes"));
         }
-        let by_domain = || Type::map(Type::String, Type::map(Type::String, Type::Dyn));
-        let fields = [
-            ("driver", Type::String),
-            ("allowMultipleAllocations", Type::Bool),
-            ("attributes", by_domain()),
-            ("capacity", by_domain()),
-        ];
-        let program = Program::compile_within(expression, &[("device", Type::object(&fields))], &mut self.allowance)?;
+        let program = Program::compile_device_selector(expression, &mut self.allowance)?;
         let domains = expression.split('[').skip(1).filter_map(|rest| rest.split(['"', '\'']).nth(1));
         Ok(Selector { program, domains: domains.map(str::to_owned).collect() })
     }
