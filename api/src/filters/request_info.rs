@@ -281,9 +281,11 @@ impl RequestInfo {
         selected.as_deref().unwrap_or_else(|| self.name())
     }
 
-    /// The field selector for authorization. Empty if the verb is in the path, as in kube-apiserver.
-    pub fn authorized_field_selector(&self) -> &str {
-        if self.is_verb_in_path { "" } else { self.query.text("fieldSelector") }
+    /// The parameter `fieldSelector` or `labelSelector` for authorization. Empty if the verb ignores selectors or, as in
+    /// kube-apiserver, is in the path.
+    pub fn authorized_selector(&self, parameter: &'static str) -> &str {
+        let applies = matches!(self.verb, Verb::List | Verb::Watch | Verb::DeleteCollection) && !self.is_verb_in_path;
+        if applies { self.query.text(parameter) } else { "" }
     }
 
     pub(crate) fn has_long_selectors(&self) -> bool {

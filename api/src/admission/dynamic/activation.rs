@@ -181,6 +181,7 @@ async fn decide(view: &View<'_>, access: &Access) -> Decision {
         is_resource: access.path.is_empty(),
         path: &access.path,
         field_selector: &access.fields,
+        label_selector: &access.labels,
         ..Attributes::on_object(user, &access.verb, &access.group, &access.resource, &access.name)
     };
     let decision = view.request.registry.authorizer().decide(&attributes).await;

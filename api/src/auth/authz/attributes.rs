@@ -30,6 +30,8 @@ pub struct Attributes<'a> {
     pub path: &'a str,
     /// The field selector of a list, watch or deletecollection, as text; empty if there is none.
     pub field_selector: &'a str,
+    /// The label selector, in the same way. Only webhooks read it.
+    pub label_selector: &'a str,
 }
 
 impl<'a> Attributes<'a> {
@@ -47,7 +49,8 @@ impl<'a> Attributes<'a> {
             name: info.authorized_name(),
             namespace: info.namespace(),
             path: info.path(),
-            field_selector: info.authorized_field_selector(),
+            field_selector: info.authorized_selector("fieldSelector"),
+            label_selector: info.authorized_selector("labelSelector"),
         }
     }
 
@@ -67,6 +70,7 @@ impl<'a> Attributes<'a> {
             namespace: "",
             path: "",
             field_selector: "",
+            label_selector: "",
         }
     }
 

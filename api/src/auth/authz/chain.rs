@@ -2,6 +2,7 @@
 
 use super::{Attributes, Authorizer, Decision};
 use crate::auth::external::{Link, Opinion};
+use crate::filters::request_info::BRIEF_SELECTORS_BYTES_MAX;
 
 impl Authorizer {
     /// Replaces the order of the authorizers; `None` is the Node authorizer and then RBAC.
@@ -15,7 +16,13 @@ impl Authorizer {
             let Opinion { allows, reason, error } = match link {
                 Link::Node => self.node_opinion(attributes).await,
                 Link::Rbac => self.rbac_opinion(attributes),
-                Link::Webhook(webhook) => webhook.authorize(attributes).await,
+                Link::Webhook(webhook) => {
+                    // Each webhook parses the selectors.
+                    if attributes.field_selector.len() + attributes.label_selector.len() > BRIEF_SELECTORS_BYTES_MAX {
+                        self.wait_for_turn(attributes.caller).await;
+                    }
+                    webhook.authorize(attributes).await
+                }
             };
             if let Some(allowed) = allows {
                 return Decision { allowed, denied: !allowed, reason, error };

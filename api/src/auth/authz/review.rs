@@ -5,16 +5,12 @@ use crate::auth::authz::policy::Listed;
 use crate::auth::authz::rule::{Rule, compact};
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::AUTHENTICATED;
-use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector};
+use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector, Operator, Requirement};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Total length of the rules in a SelfSubjectRulesReview. Further rules are left out, and the review is marked as incomplete.
 const RULES_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// kube-apiserver's errors for selectors that cannot be parsed. The review is evaluated without them.
-const FIELD_SELECTOR: &str = "spec.resourceAttributes.fieldSelector ignored due to parse error";
-const LABEL_SELECTOR: &str = "spec.resourceAttributes.labelSelector ignored due to parse error";
 
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
@@ -41,7 +37,7 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
     let resource = spec.get("resourceAttributes").filter(|value| !value.is_null());
     let path = spec.get("nonResourceAttributes").filter(|value| !value.is_null());
     let on = resource.or(path).unwrap_or(&none);
-    let fields = field_selector(&on["fieldSelector"]);
+    let (fields, labels) = (field_selector(&on["fieldSelector"]), label_selector(&on["labelSelector"]));
     let attributes = Attributes {
         user,
         caller,
@@ -56,6 +52,7 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
         namespace: text(on, "namespace"),
         path: text(on, "path"),
         field_selector: &fields,
+        label_selector: &labels,
     };
     let decision = authorizer.decide(&attributes).await;
     let mut status = json!({ "allowed": decision.allowed });
@@ -65,16 +62,14 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
     if !decision.reason.is_empty() {
         status["reason"] = decision.reason.into();
     }
-    let unreadable: Vec<&str> = [
-        (decision.error.as_str(), !decision.error.is_empty()),
-        (FIELD_SELECTOR, !is_readable(&on["fieldSelector"], |raw| FieldSelector::parse(raw).is_ok())),
-        (LABEL_SELECTOR, !is_readable(&on["labelSelector"], |raw| LabelSelector::parse(raw).is_ok())),
-    ]
-    .into_iter()
-    .filter_map(|(error, is_unreadable)| is_unreadable.then_some(error))
-    .collect();
-    if !unreadable.is_empty() {
-        status["evaluationError"] = unreadable.join("; ").into();
+    let errors = [
+        Some(decision.error).filter(|error| !error.is_empty()),
+        selector_error(on, "fieldSelector", &fields, |raw| FieldSelector::parse(raw).is_ok()),
+        selector_error(on, "labelSelector", &labels, |raw| LabelSelector::parse(raw).is_ok()),
+    ];
+    let errors: Vec<String> = errors.into_iter().flatten().collect();
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
     status
 }
@@ -102,11 +97,30 @@ fn field_selector(selector: &Value) -> String {
     FieldSelector::of(known.collect()).to_string()
 }
 
-/// True if the raw form of a selector can be parsed and the operators of its requirements are valid.
-fn is_readable(selector: &Value, parses: impl Fn(&str) -> bool) -> bool {
-    let mut requirements = selector["requirements"].as_array().into_iter().flatten();
+/// As [`field_selector`], for labels.
+fn label_selector(selector: &Value) -> String {
+    let requirements = selector["requirements"].as_array().map(Vec::as_slice).unwrap_or_default();
+    if requirements.is_empty() {
+        return text(selector, "rawSelector").to_owned();
+    }
+    let known = requirements.iter().filter_map(|requirement| {
+        let operator = Operator::from_name(text(requirement, "operator"))
+            .filter(|operator| !matches!(operator, Operator::GreaterThan | Operator::LessThan))?;
+        Requirement::new(text(requirement, "key"), operator, texts(&requirement["values"])).ok()
+    });
+    LabelSelector::from_requirements(known.collect()).to_string()
+}
+
+/// kube-apiserver's error for a selector with an invalid raw form or operator. `used` is the text that was evaluated.
+fn selector_error(on: &Value, name: &str, used: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
+    let raw = text(&on[name], "rawSelector");
+    let mut requirements = on[name]["requirements"].as_array().into_iter().flatten();
     let is_known = |operator: &str| matches!(operator, "In" | "NotIn" | "Exists" | "DoesNotExist");
-    parses(text(selector, "rawSelector")) && requirements.all(|requirement| is_known(text(requirement, "operator")))
+    if parses(raw) && requirements.all(|requirement| is_known(text(requirement, "operator"))) {
+        return None;
+    }
+    let effect = if raw.is_empty() && !used.is_empty() { "partially ignored" } else { "ignored" };
+    Some(format!("spec.resourceAttributes.{name} {effect} due to parse error"))
 }
 
 /// The status of a SelfSubjectRulesReview.

@@ -1,12 +1,13 @@
 //! The order of the authorizers, and those that are webhooks.
 
+mod spec;
+
 use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
 use crate::auth::authz::Attributes;
 use crate::outbound::turns::{NoTurn, Turns};
 use api_machinery::cel::{Type, Val};
-use api_machinery::selector::FieldSelector;
 use api_machinery::value::str_or_empty;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -20,9 +21,6 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
-/// Requirements of a field selector in a review; each takes about 1 KiB while the call waits. Further ones are left out, so the
-/// webhook decides about more objects than the request selects.
-const REQUIREMENTS_MAX: usize = 32;
 
 /// An authorizer. The first one with an opinion decides.
 #[derive(Debug)]
@@ -192,7 +190,7 @@ impl Webhook {
     }
 
     async fn ask(&self, attributes: &Attributes<'_>) -> Result<Opinion, String> {
-        let mut spec = spec(attributes);
+        let mut spec = spec::of(attributes);
         let conditions: Vec<_> = self.conditions.iter().map(|condition| condition.holds(Val::json(&spec))).collect();
         if conditions.contains(&Ok(false)) {
             return Ok(Opinion::default());
@@ -254,28 +252,6 @@ impl Webhook {
             }
         }
     }
-}
-
-/// The spec of a SubjectAccessReview. It has no label selector, so the webhook decides about all labels.
-fn spec(attributes: &Attributes<'_>) -> Value {
-    let Attributes { user, verb, group, version, resource, subresource, name, namespace, path, field_selector, .. } =
-        *attributes;
-    let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
-    if !attributes.is_resource {
-        spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
-        return spec;
-    }
-    spec["resourceAttributes"] = json!({"verb": verb, "group": group, "version": version, "resource": resource,
-        "subresource": subresource, "name": name, "namespace": namespace});
-    // Other verbs ignore the selector.
-    if matches!(verb, "list" | "watch" | "deletecollection")
-        && let Ok(selector) = FieldSelector::parse(field_selector)
-        && !selector.is_everything()
-    {
-        let requirements = selector.requirements().iter().map(|one| json!({"key": one.field, "operator": if one.negated { "NotIn" } else { "In" }, "values": [one.value]}));
-        spec["resourceAttributes"]["fieldSelector"]["requirements"] = requirements.take(REQUIREMENTS_MAX).collect();
-    }
-    spec
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+mod reviews;
+
 use super::*;
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;

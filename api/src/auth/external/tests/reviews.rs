@@ -1,0 +1,85 @@
+//! The reviews that authorization webhooks and their match conditions get.
+
+use super::*;
+use crate::auth::authz::review;
+use ::http::Method;
+
+/// A webhook that allows all requests which meet the condition.
+async fn allowing(condition: &str) -> Result<(Server, Arc<Authorizer>), String> {
+    let (server, folder) = (Server::start(|_, _| json!({"status": {"allowed": true}})).await, TempDir::new().unwrap());
+    let webhook = json!({"timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",
+        "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": kubeconfig(&folder, &server, "/")},
+        "matchConditions": [{"expression": condition}]});
+    let config = json!({"authorizers": [{"type": "Webhook", "name": "w", "webhook": webhook},
+        {"type": "Node", "name": "n"}, {"type": "RBAC", "name": "r"}]});
+    let authorization_config = write(&folder, "AuthorizationConfiguration", config);
+    Ok((server, load(Settings { authorization_config, ..Settings::default() })?.authorizer))
+}
+
+async fn permits(authorizer: &Authorizer, method: &Method, path: &str, query: &str) -> bool {
+    let info = RequestInfo::from_parts(method, &format!("/api/v1/{path}"), query).unwrap();
+    authorize::allows(authorizer, &UserInfo::new("jane", ["dev"]), &info).await
+}
+
+fn sent(server: &Server, selector: &str) -> Value {
+    server.take().pop().expect("a call").body["spec"]["resourceAttributes"][selector]["requirements"].clone()
+}
+
+fn requirement(key: &str, operator: &str, values: &[&str]) -> Value {
+    json!({"key": key, "operator": operator, "values": values})
+}
+
+#[tokio::test]
+async fn match_conditions_get_the_selectors_that_limit_a_request() {
+    for selector in ["fieldSelector", "labelSelector"] {
+        let condition =
+            format!("request.resourceAttributes.?{selector}.requirements.orValue([]).exists(r, r.values == ['b'])");
+        let (_server, authorizer) = allowing(&condition).await.unwrap();
+        for (method, path, rest, is_limited) in [
+            (Method::GET, "nodes", "", true),
+            (Method::GET, "nodes", "&watch=1", true),
+            (Method::DELETE, "nodes", "", true),
+            (Method::GET, "nodes", ",(", false),
+            (Method::GET, "nodes/n", "", false),
+            (Method::GET, "watch/nodes", "", false),
+            (Method::DELETE, "nodes/n", "", false),
+            (Method::POST, "nodes", "", false),
+        ] {
+            let query = format!("{selector}=a=b{rest}");
+            assert_eq!(permits(&authorizer, &method, path, &query).await, is_limited, "{method} {path}?{query}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_label_selector_is_reviewed_with_whole_requirements() {
+    let (server, authorizer) = allowing("true").await.unwrap();
+    let many: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
+    for (selector, wanted) in [
+        ("a=x,b!=y", vec![requirement("a", "In", &["x"]), requirement("b", "NotIn", &["y"])]),
+        ("a+in+(x,y),b>1", vec![requirement("a", "In", &["x", "y"])]),
+        ("a,!b", vec![requirement("a", "Exists", &[]), requirement("b", "DoesNotExist", &[])]),
+        (&format!("a+in+({}),b=x", many.join(",")), vec![requirement("b", "In", &["x"])]),
+        (&["a"; 100].join(","), vec![requirement("a", "Exists", &[]); 32]),
+    ] {
+        assert!(permits(&authorizer, &Method::GET, "pods", &format!("labelSelector={selector}")).await);
+        assert_eq!(sent(&server, "labelSelector"), json!(wanted));
+    }
+}
+
+#[tokio::test]
+async fn the_selectors_of_an_access_review_reach_the_webhook_with_any_verb() {
+    let (server, authorizer) = allowing("true").await.unwrap();
+    let user = UserInfo::new("jane", ["dev"]);
+    let (plain, empty) = (requirement("a", "In", &["b"]), requirement("in", "In", &[""]));
+    let mixed = json!({"requirements": [empty, requirement("c", "New", &[]), requirement("d=e,f", "In", &["g"])]});
+    for name in ["fieldSelector", "labelSelector"] {
+        for (selector, wanted) in [(&json!({"rawSelector": "a=b"}), &plain), (&mixed, &empty)] {
+            let spec = json!({"resourceAttributes": {"verb": "export", "resource": "pods", name: selector}});
+            let status = review::access(&authorizer, &user, &user, &spec).await;
+            let error = format!("spec.resourceAttributes.{name} partially ignored due to parse error");
+            assert_eq!(status["evaluationError"] == error, *selector == mixed, "{status}");
+            assert_eq!(sent(&server, name), json!([wanted]), "{spec}");
+        }
+    }
+}
