@@ -7,7 +7,7 @@ use super::remote::Remote;
 use super::{Expression, Files, Settings};
 use crate::auth::authz::Attributes;
 use crate::outbound::turns::{NoTurn, Turns};
-use api_machinery::cel::{Type, Val};
+use api_machinery::cel::Val;
 use api_machinery::value::str_or_empty;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -159,10 +159,7 @@ impl Webhook {
         if let Some((_, error)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(error.into());
         }
-        let fields = ["user", "uid", "groups", "extra", "resourceAttributes", "nonResourceAttributes"]
-            .map(|name| (name, Type::Dyn));
-        let condition =
-            |one: &Value| Expression::new(str_or_empty(one, &["expression"]), "request", Type::object(&fields));
+        let condition = |one: &Value| Expression::new(str_or_empty(one, &["expression"]), "request", spec::cel_type());
         Ok(Self {
             remote: Remote::read(&config.connection_info.kube_config_file, files)?,
             conditions: config.match_conditions.iter().map(condition).collect::<Result<_, _>>()?,

@@ -4,6 +4,7 @@
 //! A value of a requirement cannot.
 
 use crate::auth::authz::Attributes;
+use api_machinery::cel::Type;
 use api_machinery::selector::{FieldSelector, LabelSelector, Operator};
 use serde_json::{Value, json};
 
@@ -30,6 +31,24 @@ pub(super) fn of(attributes: &Attributes<'_>) -> Value {
         }
     }
     spec
+}
+
+/// The type of the variable `request`. It names all fields, because a condition with a misspelled one could skip the webhook.
+pub(super) fn cel_type() -> Type {
+    let texts = || Type::list(Type::String);
+    let requirement = Type::object(&[("key", Type::String), ("operator", Type::String), ("values", texts())]);
+    let selector = Type::object(&[("rawSelector", Type::String), ("requirements", Type::list(requirement))]);
+    let names = ["verb", "group", "version", "resource", "subresource", "name", "namespace"];
+    let mut resource = names.map(|name| (name, Type::String)).to_vec();
+    resource.extend([("fieldSelector", selector.clone()), ("labelSelector", selector)]);
+    Type::object(&[
+        ("user", Type::String),
+        ("uid", Type::String),
+        ("groups", texts()),
+        ("extra", Type::map(Type::String, texts())),
+        ("resourceAttributes", Type::object(&resource)),
+        ("nonResourceAttributes", Type::object(&[("verb", Type::String), ("path", Type::String)])),
+    ])
 }
 
 fn field_requirements(selector: &str) -> Vec<Value> {

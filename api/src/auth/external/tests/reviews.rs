@@ -83,3 +83,22 @@ async fn the_selectors_of_an_access_review_reach_the_webhook_with_any_verb() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_match_condition_with_an_unknown_field_or_a_wrong_type_is_rejected() {
+    for condition in [
+        "request.resourceAttributes.namespace == 'a' && 'dev' in request.groups",
+        "has(request.resourceAttributes) && !('a' in request.extra) && request.user.startsWith('j')",
+        "request.?nonResourceAttributes.path.orValue('') == ''",
+    ] {
+        let (_server, authorizer) = allowing(condition).await.unwrap();
+        assert!(permits(&authorizer, &Method::GET, "namespaces/a/pods", "").await, "{condition}");
+    }
+    for condition in [
+        "request.resourceAttributes.apiGroup == 'apps'",
+        "has(request.resourceAttributes.subResource)",
+        "request.groups == 'dev'",
+    ] {
+        assert!(allowing(condition).await.is_err(), "{condition}");
+    }
+}
