@@ -10,6 +10,10 @@ impl Authorizer {
         *self.chain.write() = chain.map(Into::into);
     }
 
+    pub(super) fn has_webhook(&self) -> bool {
+        self.chain.read().as_deref().unwrap_or_default().iter().any(|link| matches!(link, Link::Webhook(_)))
+    }
+
     pub(super) async fn decide_by(&self, chain: &[Link], attributes: &Attributes<'_>) -> Decision {
         let (mut reasons, mut errors) = (Vec::new(), Vec::new());
         for link in chain {

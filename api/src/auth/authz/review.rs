@@ -141,13 +141,17 @@ pub fn rules(authorizer: &Authorizer, user: &UserInfo, namespace: &str) -> Value
     if is_node {
         errors.insert(0, "node authorizer does not support user rule resolution".to_owned());
     }
+    let has_webhook = authorizer.has_webhook();
+    if has_webhook {
+        errors.push("webhook authorizer does not support user rule resolution".to_owned());
+    }
     let (resources, paths): (Vec<Rule>, Vec<Rule>) =
         rules.into_iter().partition(|rule| !rule.resources.is_empty() || rule.non_resource_urls.is_empty());
     let mut status = json!({
         "resourceRules": compact(resources),
         "nonResourceRules": paths,
         // A missing role grants nothing, so the list is complete without it.
-        "incomplete": is_node || !is_complete,
+        "incomplete": is_node || has_webhook || !is_complete,
     });
     match errors.as_slice() {
         [] => {}

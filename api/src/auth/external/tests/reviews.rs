@@ -102,3 +102,11 @@ async fn a_match_condition_with_an_unknown_field_or_a_wrong_type_is_rejected() {
         assert!(allowing(condition).await.is_err(), "{condition}");
     }
 }
+
+#[tokio::test]
+async fn a_review_of_rules_is_incomplete_with_a_webhook() {
+    let (_server, authorizer) = allowing("true").await.unwrap();
+    let status = review::rules(&authorizer, &UserInfo::new("jane", ["dev"]), "a");
+    assert_eq!(status["incomplete"], true);
+    assert_eq!(status["evaluationError"], "webhook authorizer does not support user rule resolution");
+}
