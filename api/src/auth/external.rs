@@ -58,17 +58,25 @@ impl External {
     pub(crate) fn load(settings: Settings, tokens: Arc<Tokens>, authorizer: Arc<Authorizer>) -> Result<Self, String> {
         let (authentication_files, authorization_files) = (Files::default(), Files::default());
         let mut this = Self { settings, tokens, authorizer, authentication_files, authorization_files };
-        this.authentication_files = this.load_authentication()?;
+        // The start does not wait for issuers, because they can run in this cluster.
+        let authentication =
+            Authentication::read(&this.settings, this.tokens.issuer(), &mut this.authentication_files)?;
+        this.set_authentication(authentication);
         this.authorization_files = this.load_authorization()?;
         Ok(this)
     }
 
-    fn load_authentication(&self) -> Result<Files, String> {
+    async fn reload_authentication(&self) -> Result<Files, String> {
         let mut files = Files::default();
         let authentication = Authentication::read(&self.settings, self.tokens.issuer(), &mut files)?;
+        authentication.load_new_keys(&self.tokens.external()).await?;
+        self.set_authentication(authentication);
+        Ok(files)
+    }
+
+    fn set_authentication(&self, mut authentication: Authentication) {
         authentication.inherit_keys(&self.tokens.external());
         self.tokens.set_external(authentication);
-        Ok(files)
     }
 
     fn load_authorization(&self) -> Result<Files, String> {
@@ -90,11 +98,15 @@ impl External {
         let mut files = self.authentication_files.clone();
         loop {
             let authentication = self.tokens.external();
-            tokio::select! {
+            let reload = async {
+                files.changed().await;
+                self.reload_authentication().await
+            };
+            let outcome = tokio::select! {
                 never = authentication.follow_keys() => match never {},
-                () = files.changed() => {}
-            }
-            files.record_reload("authentication", self.load_authentication());
+                outcome = reload => outcome,
+            };
+            files.record_reload("authentication", outcome);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Verifies tokens that the cluster has not issued: by their issuer's keys, or else by a webhook.
 
 use super::cache::Cache;
-use super::jwt::{self, Issuer, Token};
+use super::jwt::{self, Issuer, Keys, Token};
 use super::remote::Remote;
 use super::{Files, Settings};
 use crate::auth::UserInfo;
@@ -10,7 +10,7 @@ use crate::outbound;
 use crate::outbound::turns::Turns;
 use api_machinery::machines;
 use daemon::addresses::network;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
@@ -133,13 +133,32 @@ impl Authentication {
         Ok(Verified { user, audiences })
     }
 
-    /// Keeps the users of an issuer that is down logged in across a reload.
-    pub(super) fn inherit_keys(&self, previous: &Self) {
-        for (url, issuer) in &self.issuers {
-            if let Some(old) = previous.issuers.get(url) {
-                issuer.keys.inherit(&old.keys);
+    /// The keys of the issuer with this URL, if it has the same source of keys as `other`.
+    fn same_keys(&self, url: &str, other: &Issuer) -> Option<&Arc<Keys>> {
+        self.issuers.get(url).map(|issuer| &issuer.keys).filter(|keys| keys.has_same_source(&other.keys))
+    }
+
+    /// The keys with a source that `other` does not use.
+    fn keys_not_in(&self, other: &Self) -> Vec<&Keys> {
+        let issuers = self.issuers.iter().filter(|(url, issuer)| other.same_keys(url, issuer).is_none());
+        issuers.map(|(_, issuer)| &*issuer.keys).collect()
+    }
+
+    /// Fetches the keys from new or changed sources, so that a mistake in them locks out no users. Other issuers are not asked,
+    /// so that their outage cannot delay a revocation.
+    pub(super) async fn load_new_keys(&self, previous: &Self) -> Result<(), String> {
+        let loads: Vec<_> = self.keys_not_in(previous).into_iter().map(Keys::load).collect();
+        try_join_all(loads).await.map(drop)
+    }
+
+    /// Takes over the keys with an unchanged source, and the requests that wait for them. Closes the other keys of `previous`.
+    pub(super) fn inherit_keys(&mut self, previous: &Self) {
+        for (url, issuer) in &mut self.issuers {
+            if let Some(keys) = previous.same_keys(url, issuer) {
+                issuer.keys = Arc::clone(keys);
             }
         }
+        previous.keys_not_in(self).into_iter().for_each(Keys::close);
     }
 
     pub(super) async fn follow_keys(&self) -> Infallible {

@@ -11,8 +11,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 pub(super) use config::Config;
+pub(super) use keys::Keys;
 
 /// A token is accepted this long before its `nbf`, because clocks differ.
 const LEEWAY_SECONDS: f64 = 60.0;
@@ -56,7 +58,7 @@ impl<'t> Token<'t> {
 
 #[derive(Debug)]
 pub(super) struct Issuer {
-    pub keys: keys::Keys,
+    pub keys: Arc<Keys>,
     audiences: Vec<String>,
     /// Claims with the values that they must have.
     required: Vec<(String, String)>,

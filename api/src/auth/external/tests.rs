@@ -1,3 +1,4 @@
+mod reloads;
 mod reviews;
 
 use super::*;

@@ -84,7 +84,7 @@ impl Issuer {
             .into_iter()
             .map(|extra| Ok((extra.key, Mapping::Expression(of_claims(&extra.value_expression)?))));
         Ok(Self {
-            keys: Keys::new(issuer.url, discovery, &issuer.certificate_authority),
+            keys: Keys::new(issuer.url, discovery, &issuer.certificate_authority).into(),
             audiences: issuer.audiences,
             required: fixed.into_iter().map(|rule| (rule.claim, rule.required_value)).collect(),
             claim_rules: rules(computed, of_claims)?,

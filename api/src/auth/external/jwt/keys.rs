@@ -48,11 +48,21 @@ impl Keys {
         Self { issuer, discovery_url, ca_bundle: STANDARD.encode(ca_pem), known, is_wanted: Notify::new(), waiting }
     }
 
-    /// Begins with the keys of the previous configuration, if they have the same source.
-    pub(crate) fn inherit(&self, old: &Self) {
-        if self.discovery_url == old.discovery_url && self.ca_bundle == old.ca_bundle {
-            self.known.send_replace(old.known.borrow().clone());
-        }
+    pub(crate) fn has_same_source(&self, other: &Self) -> bool {
+        self.discovery_url == other.discovery_url && self.ca_bundle == other.ca_bundle
+    }
+
+    /// Fetches the keys once.
+    pub(crate) async fn load(&self) -> Result<(), String> {
+        let failed = |error| format!("failed to fetch the keys of the issuer {:?}: {error}", self.issuer);
+        self.known.send_replace(self.fetch().await.map_err(failed)?);
+        Ok(())
+    }
+
+    /// Ends all present and future waits for a fetch.
+    pub(crate) fn close(&self) {
+        self.waiting.close();
+        self.known.send_modify(|_| {});
     }
 
     /// Verifies the signature of a token.

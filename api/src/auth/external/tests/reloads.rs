@@ -1,0 +1,84 @@
+//! Changes of the AuthenticationConfiguration.
+
+use super::*;
+use futures::FutureExt;
+
+/// An issuer that is configured, but whose keys are not fetched yet.
+struct Setup {
+    server: Server,
+    document: Arc<Mutex<Value>>,
+    folder: TempDir,
+    config: Value,
+    external: External,
+    token: String,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        let (document, folder) = (Arc::new(Mutex::new(Value::Null)), TempDir::new().unwrap());
+        let served = Arc::clone(&document);
+        let server = Server::start(move |_, _| served.lock().clone()).await;
+        let (url, key) = (server.url(""), key());
+        *document.lock() = json!({"issuer": url, "jwks_uri": server.url("/keys"), "keys": [key.jwk()]});
+        let config = issuer(&url, &server.ca_pem);
+        let authentication_config = write(&folder, "AuthenticationConfiguration", json!({"jwt": [config]}));
+        let external = load(Settings { authentication_config, ..Settings::default() }).unwrap();
+        let claims = json!({"iss": url, "aud": "cluster", "exp": 1u64 << 40, "email": "a", "tenant": "t", "roles": ""});
+        Self { server, document, folder, config, external, token: key.sign(&claims).unwrap() }
+    }
+
+    async fn reload_with(&self, field: &str, value: Value) -> bool {
+        let mut config = self.config.clone();
+        config["issuer"][field] = value;
+        write(&self.folder, "AuthenticationConfiguration", json!({"jwt": [config]}));
+        self.external.reload_authentication().await.is_ok()
+    }
+
+    async fn accepts(&self) -> bool {
+        self.external.tokens.verify(&self.token, &[]).await.is_ok()
+    }
+
+    async fn while_fetching(&self, request: impl Future<Output = bool>) -> bool {
+        let authentication = self.external.tokens.external();
+        tokio::select! {
+            never = authentication.follow_keys() => match never {},
+            is_accepted = request => is_accepted,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reload_needs_the_keys_of_changed_issuers_only() {
+    let (setup, other) = (Setup::new().await, Setup::new().await.server);
+    assert!(setup.while_fetching(setup.accepts()).await);
+    for (field, value) in [
+        ("certificateAuthority", other.ca_pem.clone()),
+        ("discoveryURL", setup.server.url("/fail")),
+        ("url", setup.server.url("/misspelled")),
+    ] {
+        assert!(!setup.reload_with(field, json!(value)).await, "{field}");
+        assert!(setup.accepts().await, "{field}");
+    }
+    *setup.document.lock() = json!("unready");
+    assert!(setup.reload_with("audiences", json!(["other"])).await);
+    assert!(!setup.accepts().await);
+}
+
+#[tokio::test]
+async fn a_request_that_waits_for_keys_gets_them_after_a_reload() {
+    let setup = Setup::new().await;
+    let mut waiting = Box::pin(setup.accepts());
+    assert!(futures::poll!(&mut waiting).is_pending());
+    assert!(setup.reload_with("audienceMatchPolicy", json!("MatchAny")).await);
+    assert!(setup.while_fetching(waiting).await);
+}
+
+#[tokio::test]
+async fn a_request_does_not_wait_for_keys_from_a_replaced_source() {
+    let setup = Setup::new().await;
+    let mut waiting = Box::pin(tokio::task::unconstrained(setup.accepts()));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    assert!(setup.reload_with("discoveryURL", json!(setup.server.url("/moved"))).await);
+    assert_eq!(waiting.now_or_never(), Some(false));
+    assert_eq!(setup.accepts().now_or_never(), Some(true));
+}
