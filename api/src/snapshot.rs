@@ -11,6 +11,7 @@ use crate::health::Health;
 use crate::openapi::OpenApi;
 use crate::registry::{Kind, Kinds};
 use crate::runtime_config::RuntimeConfig;
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -32,11 +33,13 @@ impl Snapshot {
         Self { discovery: OnceLock::new(), openapi, routes, extensions }
     }
 
-    /// This snapshot with other custom kinds.
+    /// This snapshot with other custom kinds. As in kube-apiserver, those in the group version of a served built-in kind are not served.
     pub(crate) fn with_custom(&self, custom: Vec<Arc<Kind>>) -> Self {
         let built_in = self.kinds().all().iter().filter(|kind| kind.custom().is_none()).cloned();
-        let (served, unserved): (Vec<_>, Vec<_>) =
-            custom.into_iter().partition(|kind| kind.custom().is_some_and(Custom::is_served));
+        let reserved: HashSet<String> = built_in.clone().map(|kind| kind.api_version.clone()).collect();
+        let is_served =
+            |kind: &Arc<Kind>| kind.custom().is_some_and(Custom::is_served) && !reserved.contains(&kind.api_version);
+        let (served, unserved): (Vec<_>, Vec<_>) = custom.into_iter().partition(is_served);
         let kinds = Kinds::of(built_in.chain(served).collect());
         self.next(Arc::new(kinds), Arc::new(Kinds::of(unserved)), self.extensions.clone())
     }

@@ -352,6 +352,21 @@ async fn a_definition_can_neither_serve_nor_delete_built_in_objects() {
 }
 
 #[tokio::test]
+async fn a_definition_is_not_served_in_a_built_in_group_version() {
+    let server = Server::start().await;
+    let mut hats = definition("networking.k8s.io", "hats");
+    hats["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved"});
+    server.define(&hats).await;
+    for (version, code) in [("v1", 404), ("v2", 201)] {
+        let path = format!("/apis/networking.k8s.io/{version}/namespaces/default/hats");
+        server.post(&path, &hat_for(&path, "a", json!({}))).await.expect(code);
+    }
+    server.delete(DEFINITIONS).await.expect(200);
+    server.sync_definitions().await;
+    assert_eq!(server.get(DEFINITIONS).await.json()["items"], json!([]));
+}
+
+#[tokio::test]
 async fn a_request_that_is_authorized_in_a_namespace_reaches_no_cluster_scoped_object() {
     let server = Server::start().await;
     let mut namespaces = definition("example.com", "namespaces");
