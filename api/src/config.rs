@@ -59,6 +59,10 @@ pub struct Access {
     pub kubelet_insecure_tls: bool,
     /// True to let the default token of a pod expire after the requested hour, not after a year.
     pub no_token_extension: bool,
+    /// Longer lifetimes in TokenRequests are shortened to this. As in kube-apiserver, it does not limit the extension.
+    pub token_seconds_max: Option<i64>,
+    /// The `jwks_uri` in the OpenID configuration; by default it is at the address of this server.
+    pub jwks_uri: Option<String>,
 }
 
 /// The audit policy, and the log that its events go to.

@@ -150,7 +150,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         key,
         Arc::new(LiveObjects::new(registry.kinds())?),
     );
-    let tokens = Arc::new(tokens.with_extended_expiration(!config.access.no_token_extension));
+    let tokens = Arc::new(tokens.with_lifetimes(&config.access));
 
     let external = External::load(config.access.external.clone(), Arc::clone(&tokens), Arc::clone(&authorizer))
         .map_err(StartError::ExternalAuth)?;
@@ -221,7 +221,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         ),
         registry,
         tokens,
-        served_at: advertise.or_else(|| addresses.first().copied()).filter(|address| !address.ip().is_unspecified()),
+        jwks_uri: crate::auth::jwks::uri(&config, advertise.or_else(|| addresses.first().copied())),
         health,
         shutdown,
         streams,

@@ -1,6 +1,7 @@
 //! Documents with which third parties verify service-account tokens: the public keys and the OpenID configuration.
 
 use crate::auth::tokens::Tokens;
+use crate::config::Config;
 use crate::http::{Body, respond};
 use ::http::header::{CACHE_CONTROL, HeaderValue};
 use ::http::{Response, StatusCode};
@@ -19,16 +20,22 @@ pub fn keys(tokens: &Tokens) -> Response<Body> {
     cached("application/jwk-set+json", format!("{{\"keys\":[{}]}}", ordered(fields)))
 }
 
-/// The response to `/.well-known/openid-configuration`. Its `jwks_uri` is at the address of this server or, without one, at
-/// the issuer.
-pub fn configuration(tokens: &Tokens, served_at: Option<SocketAddr>) -> Response<Body> {
-    let issuer = tokens.issuer();
-    let base = served_at.map_or_else(|| issuer.trim_end_matches('/').to_owned(), |at| format!("https://{at}"));
+/// The URL of the keys. Unless it is configured, it is at the address of this server or, without one, at the issuer.
+pub(crate) fn uri(config: &Config, address: Option<SocketAddr>) -> String {
+    match (&config.access.jwks_uri, address.filter(|address| !address.ip().is_unspecified())) {
+        (Some(uri), _) => uri.clone(),
+        (None, Some(address)) => format!("https://{address}/openid/v1/jwks"),
+        (None, None) => format!("{}/openid/v1/jwks", config.service_account_issuer.trim_end_matches('/')),
+    }
+}
+
+/// The response to `/.well-known/openid-configuration`.
+pub fn configuration(tokens: &Tokens, jwks_uri: &str) -> Response<Body> {
     let (_, algorithm) = tokens.key().decoding();
     // In the order of kube-apiserver's response.
     let fields = [
-        ("issuer", json!(issuer)),
-        ("jwks_uri", json!(format!("{base}/openid/v1/jwks"))),
+        ("issuer", json!(tokens.issuer())),
+        ("jwks_uri", json!(jwks_uri)),
         ("response_types_supported", json!(["id_token"])),
         ("subject_types_supported", json!(["public"])),
         ("id_token_signing_alg_values_supported", json!([format!("{algorithm:?}")])),

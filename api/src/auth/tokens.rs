@@ -8,6 +8,7 @@
 use crate::auth::external::Authentication;
 use crate::auth::keys::SigningKey;
 use crate::auth::user::UserInfo;
+use crate::config::Access;
 use async_trait::async_trait;
 use jiff::civil::Date;
 use jsonwebtoken::Validation;
@@ -193,6 +194,7 @@ pub struct Tokens {
     audiences: Vec<String>,
     key: SigningKey,
     extends_expiration: bool,
+    seconds_max: Option<i64>,
     objects: Arc<dyn Objects>,
     /// Tokens with a valid signature, by their SHA-256 hash.
     remembered: Mutex<HashMap<[u8; 32], Arc<Remembered>>>,
@@ -210,11 +212,16 @@ impl Tokens {
     pub fn new(issuer: String, audiences: Vec<String>, key: SigningKey, objects: Arc<dyn Objects>) -> Self {
         let audiences = if audiences.is_empty() { vec![issuer.clone()] } else { audiences };
         let (remembered, external) = (Mutex::default(), Mutex::default());
-        Self { issuer, audiences, key, extends_expiration: true, objects, remembered, external }
+        Self { issuer, audiences, key, extends_expiration: true, seconds_max: None, objects, remembered, external }
     }
 
-    pub(crate) fn with_extended_expiration(self, extends_expiration: bool) -> Self {
-        Self { extends_expiration, ..self }
+    pub(crate) fn with_lifetimes(self, access: &Access) -> Self {
+        Self { extends_expiration: !access.no_token_extension, seconds_max: access.token_seconds_max, ..self }
+    }
+
+    /// The lifetime that a TokenRequest gets.
+    pub(crate) fn granted_seconds(&self, requested: i64) -> i64 {
+        self.seconds_max.map_or(requested, |limit| limit.min(requested))
     }
 
     /// True if the default token of a pod is valid for longer than requested.

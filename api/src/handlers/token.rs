@@ -49,18 +49,17 @@ impl Call<'_> {
         }
         let account = self.look_up("serviceaccounts", name).await?;
         check_account_uid(&request, name, account.uid())?;
-        let seconds = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
-        check_seconds(seconds)?;
+        let requested = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
+        check_seconds(requested)?;
         let tokens = &self.handlers.tokens;
         let audiences = audiences_of(&request, tokens.audiences());
         let now = Timestamp::now();
-        let expires = now.checked_add(SignedDuration::from_secs(seconds)).map_err(Status::internal_error)?;
         value::set(&mut request, &["metadata", "name"], name);
         value::set(&mut request, &["metadata", "namespace"], namespace);
         value::set(&mut request, &["metadata", "uid"], account.uid());
         value::set(&mut request, &["metadata", "creationTimestamp"], format_seconds(now));
         value::set(&mut request, &["spec", "audiences"], audiences.clone());
-        value::set(&mut request, &["spec", "expirationSeconds"], seconds);
+        value::set(&mut request, &["spec", "expirationSeconds"], requested);
         if let Some(dynamic) = &dynamic {
             dynamic.validate(&request).await?;
         }
@@ -72,6 +71,12 @@ impl Call<'_> {
         if let Some(reference) = value::get(&request, &["spec", "boundObjectRef"]) {
             self.bind_token(&mut bound, reference, name).await?;
         }
+        let seconds = tokens.granted_seconds(requested);
+        if seconds < requested {
+            self.cx.warn(format!("requested expiration of {requested} seconds shortened to {seconds} seconds"));
+            value::set(&mut request, &["spec", "expirationSeconds"], seconds);
+        }
+        let expires = now.checked_add(SignedDuration::from_secs(seconds)).map_err(Status::internal_error)?;
         let is_extended = tokens.extends_expiration()
             && seconds == POD_TOKEN_SECONDS
             && bound.pod.is_some()

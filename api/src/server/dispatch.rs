@@ -62,8 +62,8 @@ pub struct App {
     pub(crate) handlers: Handlers,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tokens: Arc<Tokens>,
-    /// The address in the OpenID configuration at which third parties find the keys of service-account tokens.
-    pub(crate) served_at: Option<SocketAddr>,
+    /// The URL in the OpenID configuration at which third parties find the keys of service-account tokens.
+    pub(crate) jwks_uri: String,
     pub(crate) health: Health,
     pub(crate) shutdown: Shutdown,
     /// Cancelled to end watches and other streams.
@@ -428,7 +428,7 @@ impl App {
             )),
             "/metrics/slis" => Some(self.health.slis().await),
             "/openid/v1/jwks" => Some(jwks::keys(&self.tokens)),
-            "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, self.served_at)),
+            "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, &self.jwks_uri)),
             "" if info.path().len() > 1 => None,
             _ if info.path() == "/openapi/v3/" => return self.missing_path(snapshot, info.path()),
             _ if path.starts_with("/openapi/") => {

@@ -12,6 +12,7 @@ mod nodes;
 mod pki;
 mod published;
 mod streams;
+mod tokens;
 
 use api::auth::UserInfo;
 use api::config::{Config, KubeletClient};

@@ -391,6 +391,18 @@ mod tests {
     }
 
     #[test]
+    fn the_settings_of_tokens_are_validated() {
+        let read = |name: &str, value: &str| {
+            let file = toml::from_str(&format!("service-account-{name} = '{value}'")).unwrap();
+            Settings::default().or(file).resolve().unwrap().access.read()
+        };
+        assert_eq!(read("max-token-expiration", "1h").unwrap().token_seconds_max, Some(3600));
+        assert_eq!(read("max-token-expiration", "0").unwrap().token_seconds_max, None);
+        assert!(read("max-token-expiration", "59m").is_err());
+        assert!(read("jwks-uri", "http://keys").is_err());
+    }
+
+    #[test]
     fn durations_have_units_or_are_hours() {
         let cases = [
             ("5m", 300_000),

@@ -58,6 +58,8 @@ struct Response {
     #[serde(default)]
     api_audiences: Vec<String>,
     service_account_extend_token_expiration: Option<bool>,
+    service_account_max_token_expiration: Option<String>,
+    service_account_jwks_uri: Option<String>,
     kubelet_insecure_tls: Option<bool>,
 }
 

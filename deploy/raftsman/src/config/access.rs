@@ -1,6 +1,6 @@
 //! Settings of authentication, authorization and admission, with the flags of kube-apiserver.
 
-use super::Settings;
+use super::{Settings, parse_duration};
 use anyhow::{Context, Result, anyhow, ensure};
 use api::admission::Plugins;
 use api::auth::external;
@@ -31,6 +31,8 @@ impl AccessSettings {
             external,
             kubelet_insecure_tls: settings.kubelet_insecure_tls.unwrap_or(false),
             no_token_extension: settings.service_account_extend_token_expiration == Some(false),
+            token_seconds_max: token_seconds_max(settings)?,
+            jwks_uri: jwks_uri(settings)?,
         })
     }
 
@@ -48,6 +50,26 @@ impl AccessSettings {
     pub(crate) fn given(&self) -> &Settings {
         &self.0
     }
+}
+
+/// As in kube-apiserver, zero means no limit.
+fn token_seconds_max(settings: &Settings) -> Result<Option<i64>> {
+    let flag = "--service-account-max-token-expiration";
+    let limit = parse_duration(flag, settings.service_account_max_token_expiration.as_deref().unwrap_or("0s"))?;
+    if limit.is_zero() {
+        return Ok(None);
+    }
+    ensure!((3600..=1 << 32).contains(&limit.as_secs()), "{flag} must be between 1 hour and 2^32 seconds");
+    Ok(Some(limit.as_secs().try_into()?))
+}
+
+fn jwks_uri(settings: &Settings) -> Result<Option<String>> {
+    let uri = settings.service_account_jwks_uri.clone().filter(|uri| !uri.is_empty());
+    ensure!(
+        uri.as_ref().is_none_or(|uri| uri.starts_with("https://")),
+        "--service-account-jwks-uri must be an https URL"
+    );
+    Ok(uri)
 }
 
 /// The flags `--oidc-*` as an item of `jwt` in an AuthenticationConfiguration.

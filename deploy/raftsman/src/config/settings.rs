@@ -101,6 +101,12 @@ pub(crate) struct Settings {
     /// Make the default token of a pod valid for a year, for programs that read it only once [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) service_account_extend_token_expiration: Option<bool>,
+    /// Longest lifetime that a request for a service-account token gets, at least 1h [default: no limit]
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) service_account_max_token_expiration: Option<String>,
+    /// Published URL of the keys that verify service-account tokens [default: at the address of this server]
+    #[arg(long, value_name = "URL")]
+    pub(crate) service_account_jwks_uri: Option<String>,
     /// Do not verify the serving certificates of kubelets, which kubeadm leaves self-signed [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) kubelet_insecure_tls: Option<bool>,
@@ -288,6 +294,10 @@ impl Settings {
             service_account_extend_token_expiration: self
                 .service_account_extend_token_expiration
                 .or(other.service_account_extend_token_expiration),
+            service_account_max_token_expiration: self
+                .service_account_max_token_expiration
+                .or(other.service_account_max_token_expiration),
+            service_account_jwks_uri: self.service_account_jwks_uri.or(other.service_account_jwks_uri),
             kubelet_insecure_tls: self.kubelet_insecure_tls.or(other.kubelet_insecure_tls),
             authentication_config: self.authentication_config.or(other.authentication_config),
             oidc_issuer_url: self.oidc_issuer_url.or(other.oidc_issuer_url),

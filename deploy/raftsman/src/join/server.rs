@@ -327,6 +327,8 @@ impl Admission {
             service_account_issuer,
             api_audiences,
             service_account_extend_token_expiration,
+            service_account_max_token_expiration,
+            service_account_jwks_uri,
             kubelet_insecure_tls,
             ..
         } = self.settings.access.given().clone();
@@ -339,6 +341,8 @@ impl Admission {
             service_account_issuer,
             api_audiences,
             service_account_extend_token_expiration,
+            service_account_max_token_expiration,
+            service_account_jwks_uri,
             kubelet_insecure_tls,
             cluster_cidr: pools().map(|pool| pool.network()).collect(),
             node_cidr_mask_size: ipv4_range.map(|range| range.prefix_len()),

@@ -39,7 +39,8 @@ pub(super) async fn admission(data_dir: &Path) -> (Arc<Admission>, store::Member
 async fn admission_with(data_dir: &Path, rest: &str) -> (Arc<Admission>, store::Member, daemon::Supervisor) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let ports = format!("peer-port = {}\njoin-port = {}", free_port(), free_port());
-    let tokens = "service-account-issuer = 'https://old.example'\nservice-account-extend-token-expiration = false";
+    let tokens = "service-account-issuer = 'https://old.example'\nservice-account-extend-token-expiration = false\n\
+        service-account-max-token-expiration = '2h'\nservice-account-jwks-uri = 'https://keys'";
     let config = settings(data_dir, &format!("{ports}\n{tokens}\n{rest}")).resolve().unwrap();
     let pki = Pki::create(&data_dir.join("pki")).unwrap();
     pki.ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
@@ -86,6 +87,8 @@ async fn a_token_admits_one_server_to_the_cluster_that_made_it() {
     assert!(cluster.contains("default=https://127.0.0.1:") && cluster.contains("b=https://127.0.0.1:1"), "{cluster}");
     assert_eq!(joined.service_account_issuer.as_deref(), Some("https://old.example"));
     assert_eq!(joined.service_account_extend_token_expiration, Some(false));
+    assert_eq!(joined.service_account_max_token_expiration.as_deref(), Some("2h"));
+    assert_eq!(joined.service_account_jwks_uri.as_deref(), Some("https://keys"));
     let ca = |name: &str| Pki::open(&path(name).join("pki")).unwrap().ca_certificate().unwrap();
     assert_eq!(ca("a"), ca("b"));
     assert_eq!(member.members().peer_urls().len(), 2);

@@ -94,6 +94,12 @@ fn print_flags(config: &Config, encryption_file: Option<PathBuf>) {
     if let Some(is_extended) = config.access.given().service_account_extend_token_expiration {
         println!("  --service-account-extend-token-expiration={is_extended}");
     }
+    if let Some(value) = &config.access.given().service_account_max_token_expiration {
+        println!("  --service-account-max-token-expiration={value}");
+    }
+    if let Some(value) = &config.access.given().service_account_jwks_uri {
+        println!("  --service-account-jwks-uri={value}");
+    }
     if let Some(file) = encryption_file {
         println!("  --encryption-provider-config={}", file.display());
     }

@@ -286,6 +286,16 @@ fn the_extension_of_tokens_stays_switched_off() {
 }
 
 #[test]
+fn the_lifetime_of_tokens_and_the_url_of_their_keys_are_imported() {
+    let mut old = Old::small();
+    let flags = "--service-account-max-token-expiration=2h0m0s --service-account-jwks-uri=https://keys";
+    old.put_mirror_pod("apiserver-one", "one", &format!("--service-cluster-ip-range=10.112.0.0/12 {flags}"));
+    old.import(WITH_KEYS).unwrap();
+    let access = old.settings().resolve().unwrap().access.read().unwrap();
+    assert_eq!((access.token_seconds_max, access.jwks_uri.as_deref()), (Some(7200), Some("https://keys")));
+}
+
+#[test]
 fn given_settings_win_over_the_mirror_pods_of_this_machine_and_these_over_kubeadm() {
     let mut old = Old::small();
     let flags = "--service-cluster-ip-range=10.112.0.0/12 --secure-port=1 --kubelet-certificate-authority=ca.crt";

@@ -46,7 +46,7 @@ const FILES: [(&str, &str); 5] = [
 
 /// Beginnings of the flags of kube-apiserver that need no warning: they are taken over, or the server behaves so anyway. A space
 /// marks the end of the value.
-const COVERED: [&str; 28] = [
+const COVERED: [&str; 30] = [
     "advertise-address=",
     "allow-privileged=true ",
     "api-audiences=",
@@ -69,7 +69,9 @@ const COVERED: [&str; 28] = [
     "secure-port=",
     "service-account-extend-token-expiration=",
     "service-account-issuer=",
+    "service-account-jwks-uri=",
     "service-account-key-file=",
+    "service-account-max-token-expiration=",
     "service-account-signing-key-file=",
     "service-cluster-ip-range=",
     "service-node-port-range=",
@@ -174,6 +176,8 @@ impl Cluster {
             service_account_issuer: issuers.first().cloned(),
             api_audiences: if audiences.is_empty() && issuers.len() > 1 { issuers } else { audiences },
             service_account_extend_token_expiration: api.last("service-account-extend-token-expiration")?,
+            service_account_max_token_expiration: api.last("service-account-max-token-expiration")?,
+            service_account_jwks_uri: api.last("service-account-jwks-uri")?,
             kubelet_insecure_tls: Some(api.values("kubelet-certificate-authority").next().is_none()),
             cluster_cidr: manager.list("cluster-cidr")?,
             node_cidr_mask_size: manager.last("node-cidr-mask-size-ipv4")?.or(manager.ipv4_mask_size()?),
