@@ -7,7 +7,9 @@ use crate::registry::Kinds;
 use crate::registry::kind::SharedStrategy;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use api_machinery::meta;
+use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::Status;
+use api_machinery::value::items_at;
 use api_storage::{
     Change, EncodingKey, FairSemaphore, Preconditions, ReadRevision, ResourceStore, StorageError, Stored,
 };
@@ -29,7 +31,10 @@ const TIMESTAMP_BYTES_MAX: usize = 64;
 /// Concurrent reads of the store, and updates that record the use of a token. Further ones wait. Authentication happens before the
 /// limits of requests in flight, so it needs its own limit. Namespaces take turns.
 const READS_MAX: usize = 64;
+/// Secrets of a service account that are searched for each request. The tokens in further ones cause no warning.
+const LISTED_SECRETS_MAX: usize = 256;
 
+const SECRETS: EncodingKey = EncodingKey("auth/listed-secrets");
 const TOKEN: EncodingKey = EncodingKey("auth/token");
 const DELETED_AT: EncodingKey = EncodingKey("auth/deleted-at");
 
@@ -182,6 +187,19 @@ impl Objects for LiveObjects {
             return Ok(cached);
         }
         Ok(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
+    }
+
+    async fn lists_secret(&self, namespace: &str, account: &str, secret: &str) -> Result<bool, String> {
+        let account = match self.accounts.cached_object(Some(namespace), account) {
+            None => read(&self.legacy_reads, &self.accounts, Some(namespace), account).await?,
+            cached => cached,
+        };
+        let Some(account) = account else { return Ok(false) };
+        let names = Extract::of(&account, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
+            let listed = items_at(account, &["secrets"]).iter().take(LISTED_SECRETS_MAX);
+            listed.filter_map(|one| one["name"].as_str()).collect()
+        });
+        Ok(names.texts().any(|name| name == secret))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {

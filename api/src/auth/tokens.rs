@@ -24,6 +24,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 mod bootstrap;
 pub(crate) mod legacy;
+mod notice;
+
+pub use notice::Notice;
 
 /// Number of tokens whose verified signature is cached. When the cache is full it is cleared.
 pub const TOKENS_REMEMBERED_MAX: usize = 4096;
@@ -171,6 +174,9 @@ pub trait Objects: Send + Sync + std::fmt::Debug {
     /// The token in a Secret; `None` if the Secret is being deleted or has none.
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String>;
 
+    /// True if a service account has the Secret in its `secrets`.
+    async fn lists_secret(&self, namespace: &str, account: &str, secret: &str) -> Result<bool, String>;
+
     /// The Secret with this name in `kube-system`; `None` if it does not exist. Clients without credentials cause this
     /// lookup, so it must be cheap.
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String>;
@@ -185,6 +191,7 @@ pub struct Verified {
     pub user: Arc<UserInfo>,
     /// The requested audiences that the token is valid for.
     pub audiences: Vec<String>,
+    pub notice: Option<Notice>,
 }
 
 /// Issues and verifies the tokens of one issuer.
@@ -315,7 +322,9 @@ impl Tokens {
             (_, _, Some(node)) => self.check_presence(Bound::Node, "", node).await?,
             _ => {}
         }
-        Ok(Verified { user: Arc::clone(&known.user), audiences: matching })
+        let late_seconds = claims.kubernetes.warnafter.map_or(0, |end| now_seconds().saturating_sub(end));
+        let notice = (late_seconds > 0).then_some(Notice::Stale { late_seconds });
+        Ok(Verified { user: Arc::clone(&known.user), audiences: matching, notice })
     }
 
     /// The audiences of these that a token without audiences is valid for: those of the server.

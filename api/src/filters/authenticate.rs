@@ -3,7 +3,7 @@
 //! Requests without credentials are anonymous if they are for the health and version endpoints. Others get 401.
 
 use crate::auth::UserInfo;
-use crate::auth::tokens::{TokenError, Tokens};
+use crate::auth::tokens::{Notice, TokenError, Tokens};
 use crate::auth::x509::Verifier;
 use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
@@ -37,14 +37,14 @@ impl Authenticator {
         peer: &Peer,
         info: &RequestInfo,
         headers: &mut HeaderMap,
-    ) -> Result<Arc<UserInfo>, Status> {
+    ) -> Result<(Arc<UserInfo>, Option<Notice>), Status> {
         let websocket_token = take_websocket_token(headers);
         let certificate = self.certificates.authenticate(peer);
         if let Ok(Some(user)) = certificate {
             headers.remove(AUTHORIZATION);
             metrics::authenticated();
             peer.usage.set_user(&user);
-            return Ok(user);
+            return Ok((user, None));
         }
         let token = bearer_token(headers).or(websocket_token);
         headers.remove(AUTHORIZATION);
@@ -53,7 +53,7 @@ impl Authenticator {
                 Ok(verified) => {
                     metrics::authenticated();
                     peer.usage.set_user(&verified.user);
-                    return Ok(verified.user);
+                    return Ok((verified.user, verified.notice));
                 }
                 Err(TokenError::Unavailable(error)) => {
                     metrics::unauthenticated("error");
@@ -65,7 +65,7 @@ impl Authenticator {
             (None, Err(error)) => error.to_string(),
             (None, Ok(_)) if !self.tokens.external().admits_anonymous(info.path()) => "no credentials".to_owned(),
             (None, Ok(_)) if !info.is_resource() && authorize::is_health_or_version(info.path()) => {
-                return Ok(Arc::new(UserInfo::anonymous()));
+                return Ok((Arc::new(UserInfo::anonymous()), None));
             }
             (None, Ok(_)) => "no credentials".to_owned(),
         };

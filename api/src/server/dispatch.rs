@@ -4,7 +4,7 @@ use crate::audit::{Arrival, Audit};
 use crate::auth::UserInfo;
 use crate::auth::authz::Authorizer;
 use crate::auth::jwks;
-use crate::auth::tokens::Tokens;
+use crate::auth::tokens::{Notice, Tokens};
 use crate::discovery::Discovery;
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::{self, Blocked};
@@ -185,11 +185,11 @@ impl App {
         };
         let _held = caller.hold(request.method(), &uri, &info);
         let user = match caller {
-            Caller::Local(user) => Ok(Arc::clone(user)),
+            Caller::Local(user) => Ok((Arc::clone(user), None)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,
         };
         if info.has_long_selectors() {
-            if let Ok(user) = &user {
+            if let Ok((user, _)) = &user {
                 // Unlike the original, a copy keeps no input buffer while the request waits.
                 uri = Uri::try_from(uri.to_string()).unwrap_or(uri);
                 Box::pin(self.registry.wait_for_turn(user)).await;
@@ -199,13 +199,13 @@ impl App {
         }
         let audit = self.audit.as_ref().and_then(|audit| {
             let arrival = Arrival { id, uri: &uri, info: &info, headers: request.headers(), address: caller.address() };
-            audit.begin(&arrival, user.as_ref().ok())
+            audit.begin(&arrival, user.as_ref().ok().map(|(user, _)| user))
         });
         // Dropped before the request waits again: the URL keeps an input buffer alive, which `hold` does not count.
         drop(uri);
         let count = |status: &Status| metrics::request(&info, Labels::default(), status.http_code(), None);
-        let user = match user.inspect_err(count) {
-            Ok(user) => user,
+        let (user, notice) = match user.inspect_err(count) {
+            Ok(authenticated) => authenticated,
             Err(status) => {
                 if let Some(audit) = audit {
                     audit.unauthenticated(&status).await;
@@ -213,6 +213,9 @@ impl App {
                 return Err(status);
             }
         };
+        if let (Some(audit), Some(notice)) = (&audit, &notice) {
+            notice.annotate(audit, &user);
+        }
         if let Some(audit) = &audit
             && let Err(response) = audit.received().await
         {
@@ -229,6 +232,9 @@ impl App {
                     audit.impersonated(&acting, mode);
                 }
                 let mut cx = RequestContext::new(info, acting).audited(audit.clone());
+                if let Some(warning) = notice.as_ref().and_then(Notice::warning) {
+                    cx.warn(warning);
+                }
                 cx.address = Some(caller.address());
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));

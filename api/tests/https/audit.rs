@@ -3,7 +3,7 @@
 use crate::client::Connection;
 use crate::{Server, config_map, configured};
 use api::audit::{LogConfig, Mode, Policy};
-use api::config::AuditConfig;
+use api::config::{AuditConfig, Config};
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -20,12 +20,20 @@ pub(crate) struct Audited {
 impl Audited {
     /// A server with these rules.
     pub(crate) async fn start(rules: &str, mode: Mode) -> Self {
+        Self::configured(rules, mode, |_| {}).await
+    }
+
+    pub(crate) async fn configured(rules: &str, mode: Mode, change: impl FnOnce(&mut Config)) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let policy = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: {rules}");
         let policy = Arc::new(Policy::parse(policy.as_bytes()).expect("a policy"));
         let log = LogConfig { path: Some(log(folder.path())), mode, ..LogConfig::default() };
         let audit = Some(AuditConfig { policy, log });
-        let server = configured(Arc::new(store_client::MemoryStore::new()), |config| config.audit = audit).await;
+        let server = configured(Arc::new(store_client::MemoryStore::new()), |config| {
+            config.audit = audit;
+            change(config);
+        })
+        .await;
         Self { server, folder }
     }
 

@@ -114,12 +114,12 @@ impl Authentication {
             && let Some(issuer) = self.issuers.get(token.issuer())
         {
             let user = issuer.verify(&token).await.map_err(TokenError::Invalid);
-            outcome = user.map(|user| Verified { user: Arc::new(user), audiences: Vec::new() });
+            outcome = user.map(|user| Verified { user: Arc::new(user), audiences: Vec::new(), notice: None });
         }
         if let (Err(_), Some(webhook)) = (&outcome, &self.webhook) {
             outcome = webhook.review(client, token, wanted).await.map_err(TokenError::Invalid)?.map_or(outcome, Ok);
         }
-        let Verified { mut user, audiences } = outcome?;
+        let Verified { mut user, audiences, notice } = outcome?;
         // Identity providers that are set up for Kubernetes reserve only groups with the prefix `system:`, so a user could choose this
         // one. Real machines authenticate with certificates.
         if user.in_group(machines::GROUP) {
@@ -130,7 +130,7 @@ impl Authentication {
         if audiences.is_empty() {
             return Err(TokenError::Audience { actual: actual.to_vec(), wanted: wanted.to_vec() });
         }
-        Ok(Verified { user, audiences })
+        Ok(Verified { user, audiences, notice })
     }
 
     /// The keys of the issuer with this URL, if it has the same source of keys as `other`.
@@ -214,7 +214,7 @@ impl Webhook {
         }
         let named = UserInfo::new(user.username, user.groups.unwrap_or_default());
         let user = Arc::new(UserInfo { uid: user.uid, extra: user.extra.unwrap_or_default(), ..named });
-        let verified = Verified { user, audiences: jwt::texts(&status["audiences"])? };
+        let verified = Verified { user, audiences: jwt::texts(&status["audiences"])?, notice: None };
         self.accepted.put(&review, verified.clone(), memory_bytes(&verified), WEBHOOK_CACHE_TIME);
         Ok(Some(verified))
     }
@@ -237,6 +237,6 @@ mod tests {
         let texts = vec![String::new(); 1_000];
         let extra = BTreeMap::from([("key".to_owned(), texts.clone())]);
         let user = Arc::new(UserInfo { groups: texts.clone(), extra, ..UserInfo::default() });
-        assert!(memory_bytes(&Verified { user, audiences: texts }) > 3_000 * size_of::<String>());
+        assert!(memory_bytes(&Verified { user, audiences: texts, notice: None }) > 3_000 * size_of::<String>());
     }
 }

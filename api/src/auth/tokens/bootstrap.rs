@@ -38,7 +38,7 @@ impl Tokens {
         let stored = stored.map_err(TokenError::Unavailable)?.ok_or(TokenError::Foreign)?;
         let user = user_of(&stored, id, secret, Timestamp::now())
             .map_err(|why| TokenError::Invalid(format!("bootstrap token {id}: {why}")))?;
-        Ok(Verified { user: Arc::new(user), audiences: self.matching_audiences(audiences)? })
+        Ok(Verified { user: Arc::new(user), audiences: self.matching_audiences(audiences)?, notice: None })
     }
 }
 

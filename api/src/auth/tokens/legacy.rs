@@ -3,7 +3,7 @@
 //!
 //! They have no audience and do not expire. They are valid while the Secret contains them and the service account exists.
 
-use super::{Bound, Presence, SecretToken, TokenError, Tokens, Verified};
+use super::{Bound, Notice, Presence, SecretToken, TokenError, Tokens, Verified};
 use crate::auth::user::UserInfo;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -68,7 +68,11 @@ impl Tokens {
             return Err(TokenError::Invalidated);
         }
         let user = UserInfo::service_account(&claims.namespace, &claims.account, &claims.uid);
-        Ok(Verified { user: Arc::new(user), audiences: matching })
+        // A failed lookup only loses the warning.
+        let is_listed = self.objects.lists_secret(&claims.namespace, &claims.account, &claims.secret).await == Ok(true);
+        let notice =
+            if is_listed { Notice::GeneratedSecret(claims.secret) } else { Notice::ManualSecret(claims.secret) };
+        Ok(Verified { user: Arc::new(user), audiences: matching, notice: Some(notice) })
     }
 
     fn signed_legacy(&self, token: &str) -> Result<Claims, TokenError> {

@@ -31,6 +31,10 @@ impl Objects for World {
         Ok(self.0.lock().get(&format!("token {namespace}/{secret}")).cloned().map(SecretToken::Active))
     }
 
+    async fn lists_secret(&self, _: &str, _: &str, _: &str) -> Result<bool, String> {
+        Ok(false)
+    }
+
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
         Ok(self.0.lock().get(&format!("bootstrap {name}")).map(|text| serde_json::from_str(text).expect("JSON")))
     }
