@@ -76,8 +76,8 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
             service_account_issuer: response.service_account_issuer,
             api_audiences: response.api_audiences,
             service_account_extend_token_expiration: response.service_account_extend_token_expiration,
-service_account_max_token_expiration: response.service_account_max_token_expiration,
-service_account_jwks_uri: response.service_account_jwks_uri,
+            service_account_max_token_expiration: response.service_account_max_token_expiration,
+            service_account_jwks_uri: response.service_account_jwks_uri,
             kubelet_insecure_tls: response.kubelet_insecure_tls,
             ..Settings::default()
         }))
