@@ -4,7 +4,7 @@ use node_cri::supervise::find_program;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
 use std::io;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
@@ -24,10 +24,7 @@ pub async fn run(program: &str, arguments: &[impl AsRef<OsStr>]) -> io::Result<S
 /// # Errors
 /// The program is not installed (`NotFound`), fails or takes too long.
 pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], input: &str) -> io::Result<String> {
-    let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
-    let mut command = Command::new(find_program(program).ok_or_else(missing)?);
-    // `busctl` would report its exit status to systemd as if it were that of this service.
-    command.env_remove("NOTIFY_SOCKET");
+    let mut command = Command::from(command(program)?);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let (mut child, group) = ProcessGroup::spawn(&mut command)?;
     let mut stdin = child.stdin.take().expect("the input is a pipe");
@@ -36,6 +33,23 @@ pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], inpu
     let output = tokio::time::timeout(RUN_MAX, async { tokio::join!(written, child.wait_with_output()).1 }).await;
     let output = output.map_err(|_| io::Error::other(format!("{program} failed: timed out")))??;
     group.release();
+    standard_output(program, &output)
+}
+
+/// As [`run`], but blocks and has no time limit. For programs that must not be interrupted, such as `mkfs`.
+pub(crate) fn run_blocking(program: &str, arguments: &[&str]) -> io::Result<String> {
+    standard_output(program, &command(program)?.args(arguments).output()?)
+}
+
+fn command(program: &str) -> io::Result<std::process::Command> {
+    let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
+    let mut command = std::process::Command::new(find_program(program).ok_or_else(missing)?);
+    // `busctl` would report its exit status to systemd as if it were that of this service.
+    command.env_remove("NOTIFY_SOCKET");
+    Ok(command)
+}
+
+fn standard_output(program: &str, output: &Output) -> io::Result<String> {
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("{program} failed: {:.MESSAGE_CHARACTERS_MAX$}", message.trim())));

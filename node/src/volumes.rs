@@ -6,6 +6,7 @@
 
 pub mod atomic;
 pub(crate) mod claims;
+mod disk;
 pub(crate) mod exclusive;
 pub mod host_path;
 pub mod mounts;

@@ -2,6 +2,8 @@
 
 mod container_mounts;
 mod devices;
+#[cfg(test)]
+mod disk_tests;
 mod local;
 mod nested;
 mod remote;

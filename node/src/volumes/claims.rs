@@ -1,8 +1,11 @@
 //! Finds the PersistentVolumes of a pod's claims, and mounts those that are on the node: `local` and `hostPath`.
 
+use super::disk::FileSystem;
 use super::ownership::Ownership;
 use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
+use crate::pods::ephemeral;
+use crate::pods::observed::containers;
 use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name};
@@ -14,6 +17,7 @@ use kube::{Api, Client};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -38,8 +42,8 @@ pub(crate) enum Remote {
 /// Folder or file of the node that a claim is bound to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
-    /// It must exist, and gets the group of the pod unless it is read-only. The list has its [`mounts::restrictions`].
-    Local(PathBuf, Vec<&'static str>),
+    /// It must exist, and gets the group of the pod unless it is read-only. With `volumeMode: Block` it has no file system.
+    Local(PathBuf, Option<FileSystem>),
     /// It is checked against this type, as for `hostPath` volumes.
     HostPath(PathBuf, String),
 }
@@ -78,6 +82,7 @@ pub(crate) async fn fetch(
     if claim_of(&volume).is_none_or(|reference| reference.uid != found.metadata.uid) {
         return Err(failed(format!("PV {name} is bound to another claim")));
     }
+    check_mode(pod, claim.volume, is_block(&volume))?;
     // A pod with a `nodeName` bypasses the scheduler. On another node, the same path can be the volume of another user.
     if let Some(required) = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) {
         let node = Api::<Node>::all(client.clone()).get(node_name).await;
@@ -97,13 +102,30 @@ pub(crate) async fn fetch(
     Ok((source(volume, found).map_err(failed)?, exclusive))
 }
 
+fn is_block(volume: &PersistentVolume) -> bool {
+    volume.spec.as_ref().is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
+}
+
+/// Fails if a container uses the volume in another mode than its `volumeMode`.
+fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
+    let lists = containers(pod).map(|one| (&one.volume_mounts, &one.volume_devices));
+    for (mounts, devices) in lists.chain(ephemeral::all(pod).map(|one| (&one.volume_mounts, &one.volume_devices))) {
+        if is_block && mounts.iter().flatten().any(|mount| mount.name == name) {
+            return Err(format!("volume {name} has volumeMode Block, but is specified in volumeMounts"));
+        }
+        if !is_block && devices.iter().flatten().any(|device| device.name == name) {
+            return Err(format!("volume {name} has volumeMode Filesystem, but is specified in volumeDevices"));
+        }
+    }
+    Ok(())
+}
+
 fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Bound, String> {
-    let options = mount_options(&volume);
+    let (options, is_block) = (mount_options(&volume), is_block(&volume));
     let mut spec = volume.spec.unwrap_or_default();
     if let Some(local) = spec.local {
-        let is_block = spec.volume_mode.as_deref() == Some("Block");
-        let restrictions = if is_block { Vec::new() } else { mounts::restrictions(&options) };
-        return Ok(Bound::OnNode(Source::Local(local.path.into(), restrictions)));
+        let file_system = (!is_block).then_some(FileSystem { kind: local.fs_type, options });
+        return Ok(Bound::OnNode(Source::Local(local.path.into(), file_system)));
     }
     if let Some(host) = spec.host_path {
         return Ok(Bound::OnNode(Source::HostPath(host.path.into(), host.type_.unwrap_or_default())));
@@ -152,17 +174,18 @@ pub(crate) fn mount(
     abandoned: &CancellationToken,
 ) -> Result<(), String> {
     let shown = |error: io::Error| error.to_string();
-    let restrict = || match source {
-        Source::Local(_, restrictions) => mounts::restrict(target, restrictions).map_err(shown),
-        Source::HostPath(..) => Ok(()),
+    let (file_system, restrictions) = match source {
+        Source::Local(_, Some(file_system)) => (Some(file_system), mounts::restrictions(&file_system.options)),
+        _ => (None, Vec::new()),
     };
+    let restrict = || mounts::restrict(target, &restrictions).map_err(shown);
     if mounts::is_mounted(target).map_err(shown)? {
         // An earlier attempt may have ended before this step.
         return restrict();
     }
     let (path, group) = match source {
         Source::Local(path, _) if !path.exists() => return Err(format!("path {path:?} does not exist")),
-        Source::Local(path, restrictions) => (path, group.filter(|_| !restrictions.contains(&"ro"))),
+        Source::Local(path, _) => (path, group.filter(|_| !restrictions.contains(&"ro"))),
         Source::HostPath(path, kind) => {
             // Without a type, container runtimes create a missing folder.
             let kind = if kind.is_empty() && !path.exists() { "DirectoryOrCreate" } else { kind };
@@ -170,16 +193,26 @@ pub(crate) fn mount(
             (path, None)
         }
     };
-    // The mount is made from the open file, which cannot be replaced by another one.
-    let open = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(|error| shown(error.into()))?;
-    if let Some(group) = group {
-        group.apply(path, abandoned).map_err(shown)?;
+    let bind = |path: &Path| bind(path, target, group, abandoned);
+    match file_system.filter(|_| path.metadata().is_ok_and(|found| found.file_type().is_block_device())) {
+        // `target` is mounted last, so that an interrupted change of the group is repeated. Names of volumes have no dots.
+        Some(file_system) => file_system.while_mounted(path, &target.with_extension("disk"), abandoned, bind),
+        None => bind(path),
     }
-    fail_if_abandoned(abandoned).map_err(shown)?;
-    // After a restart of the machine, the empty mount point is still there.
-    mounts::remove(target).map_err(shown)?;
-    sub_path::bind(&open, target).map_err(|error| error.to_string())?;
+    .map_err(shown)?;
     restrict()
+}
+
+fn bind(path: &Path, target: &Path, group: Option<Ownership>, abandoned: &CancellationToken) -> io::Result<()> {
+    // The mount is made from the open file, which cannot be replaced by another one.
+    let open = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    if let Some(group) = group {
+        group.apply(path, abandoned)?;
+    }
+    fail_if_abandoned(abandoned)?;
+    // After a restart of the machine, the empty mount point is still there.
+    mounts::remove(target)?;
+    sub_path::bind(&open, target).map_err(|error| io::Error::other(error.to_string()))
 }
 
 #[cfg(test)]
@@ -196,7 +229,10 @@ mod tests {
                 Default::default(),
             )
         };
-        assert_eq!(source(json!({"local": {"path": "/a"}})), Ok(Bound::OnNode(Source::Local("/a".into(), Vec::new()))));
+        assert_eq!(
+            source(json!({"local": {"path": "/a"}})),
+            Ok(Bound::OnNode(Source::Local("/a".into(), Some(FileSystem::default()))))
+        );
         let host = Source::HostPath("/b".into(), "Directory".into());
         assert_eq!(source(json!({"hostPath": {"path": "/b", "type": "Directory"}})), Ok(Bound::OnNode(host)));
         let error = source(json!({"fc": {}})).unwrap_err();
@@ -224,7 +260,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("gone");
         let error = mount(
-            &Source::Local(path.clone(), Vec::new()),
+            &Source::Local(path.clone(), Some(FileSystem::default())),
             &folder.path().join("target"),
             None,
             &CancellationToken::new(),
@@ -238,7 +274,9 @@ mod tests {
         let (folder, abandoned) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         abandoned.cancel();
         let target = folder.path().join("pod/target");
-        let error = mount(&Source::Local(folder.path().to_owned(), Vec::new()), &target, None, &abandoned).unwrap_err();
+        let error =
+            mount(&Source::Local(folder.path().to_owned(), Some(FileSystem::default())), &target, None, &abandoned)
+                .unwrap_err();
         assert_eq!((error.as_str(), folder.path().join("pod").exists()), ("the pod has ended", false));
     }
 
