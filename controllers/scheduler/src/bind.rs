@@ -74,7 +74,7 @@ pub(crate) async fn retry_while_unknown<T, F: Future<Output = Result<T, kube::Er
 
 /// True if a write may have taken effect despite this error. Lasting rejections with a 5xx status must not count, because their
 /// retries would occupy the slots of other pods.
-fn is_outcome_unknown(error: &kube::Error) -> bool {
+pub(crate) fn is_outcome_unknown(error: &kube::Error) -> bool {
     match error {
         // A webhook that denies a request chooses the code and the reason.
         kube::Error::Api(status) if status.message.starts_with("admission webhook ") => false,

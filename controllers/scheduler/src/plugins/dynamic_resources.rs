@@ -9,6 +9,8 @@ mod request;
 mod reservations;
 mod search;
 mod selector;
+#[cfg(test)]
+mod tests;
 
 pub use reservations::Reservations;
 
@@ -171,9 +173,11 @@ impl DynamicResources {
                 state.pending.push(claim);
             }
         }
-        if !state.pending.is_empty() {
+        if let Some(first) = state.pending.first() {
+            // This claim is written first, which makes its earlier writes conflict. So the pod may use their devices.
+            let unconfirmed = self.0.unconfirmed_except(&Key::of(first.as_ref()));
             let claims = listers.resource_claims.index().list();
-            let assumed = assumed.values().map(Arc::as_ref);
+            let assumed = assumed.values().chain(&unconfirmed).map(Arc::as_ref);
             state.usage = Usage::of(claims.iter().filter_map(|claim| allocation(claim)).chain(assumed));
         }
         Ok(Some(state))

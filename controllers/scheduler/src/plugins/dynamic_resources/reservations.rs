@@ -1,6 +1,6 @@
 //! Keeps allocations from the decision until the informer shows them, and writes them into the claims.
 
-use crate::bind::retry_while_unknown;
+use crate::bind::{is_outcome_unknown, retry_while_unknown};
 use crate::framework::{Failure, Step};
 use crate::listers::Listers;
 use crate::pod_info::PodInfo;
@@ -8,19 +8,23 @@ use api_client::Key;
 use api_client::cached::unpack_claim;
 use api_client::devices::{FINALIZER, allocation, consumer, is_reserved_for};
 use jiff::Timestamp;
-use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+use k8s_openapi::api::resource::v1::{AllocationResult, DeviceAllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 /// Writes of one claim for one pod. Pods that share a claim are bound at the same time, and their writes conflict.
 const ATTEMPTS_MAX: usize = 8;
 /// Claims that are written at a time. Pods take turns after each claim, so one with many claims does not keep a slot.
 const WRITES_IN_FLIGHT_MAX: usize = 16;
+/// Time for which the devices of a write with an unknown outcome stay in use. Twice the request timeout of the API server.
+const LATE_WRITE_MAX: Duration = Duration::from_secs(120);
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A claim as the decision saw it, and the allocation that it gets. Allocations can be large, so they are not copied for each pod.
@@ -34,6 +38,14 @@ struct Written {
     allocation: Arc<AllocationResult>,
 }
 
+/// An allocation whose write can still take effect, as long as the claim has this version.
+#[derive(PartialEq)]
+struct Unconfirmed {
+    claim: Key,
+    version: Option<u64>,
+    allocation: Arc<AllocationResult>,
+}
+
 /// State that all profiles share.
 pub struct Reservations {
     client: Client,
@@ -42,13 +54,22 @@ pub struct Reservations {
     planned: Mutex<HashMap<String, Vec<Planned>>>,
     /// New allocations, until the informer shows them.
     written: Mutex<Vec<Written>>,
+    /// With the time of the last failed request.
+    unconfirmed: Mutex<Vec<(Unconfirmed, Instant)>>,
     writes: Semaphore,
 }
 
 impl Reservations {
     pub fn new(client: Client, listers: Arc<Listers>) -> Self {
         let writes = Semaphore::new(WRITES_IN_FLIGHT_MAX);
-        Self { client, listers, planned: Mutex::default(), written: Mutex::default(), writes }
+        Self {
+            client,
+            listers,
+            planned: Mutex::default(),
+            written: Mutex::default(),
+            unconfirmed: Mutex::default(),
+            writes,
+        }
     }
 
     /// The allocations that the informer may not show yet.
@@ -59,6 +80,16 @@ impl Reservations {
         let planned = planned.values().flatten();
         let planned = planned.filter_map(|(claim, new)| new.clone().map(|new| (Key::of(claim.as_ref()), new)));
         planned.chain(written.iter().map(|one| (one.claim.clone(), Arc::clone(&one.allocation)))).collect()
+    }
+
+    /// The allocations that other claims can still get through a late write. Call this before the informer is read.
+    pub(super) fn unconfirmed_except(&self, claim: &Key) -> Vec<Arc<AllocationResult>> {
+        let (mut all, claims) = (self.unconfirmed.lock(), self.listers.resource_claims.index());
+        all.retain(|(one, failed)| {
+            failed.elapsed() < LATE_WRITE_MAX
+                && claims.get(&one.claim).is_some_and(|shown| version(&shown) <= one.version)
+        });
+        all.iter().filter(|(one, _)| one.claim != *claim).map(|(one, _)| Arc::clone(&one.allocation)).collect()
     }
 
     pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Chosen>) {
@@ -130,7 +161,7 @@ impl Reservations {
             // The wanted allocation has parameters from the informer.
             unpack_claim(&mut claim);
             // A repeated write conflicts if the first one has taken effect. The next read then shows the reservation.
-            match retry_while_unknown(|| api.replace_status(&name, &parameters, &claim)).await {
+            match retry_while_unknown(|| self.write_allocation(&claim)).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 // Any other error can be the response to a retry, too.
                 Err(error) => {
@@ -144,6 +175,22 @@ impl Reservations {
             }
         }
         Err(format!("other clients keep changing {name}").into())
+    }
+
+    /// Writes the status of a claim, and remembers its allocation if the outcome is unknown.
+    async fn write_allocation(&self, claim: &ResourceClaim) -> Result<ResourceClaim, kube::Error> {
+        let outcome = self.api(claim).replace_status(&claim.name_any(), &PostParams::default(), claim).await;
+        if outcome.as_ref().is_err_and(is_outcome_unknown) {
+            // The parameters can be large, and are not needed.
+            let results = allocation(claim).and_then(|one| one.devices.as_ref()?.results.clone());
+            let devices = Some(DeviceAllocationResult { results, config: None });
+            let allocation = Arc::new(AllocationResult { devices, ..AllocationResult::default() });
+            let new = Unconfirmed { claim: Key::of(claim), version: version(claim), allocation };
+            let mut all = self.unconfirmed.lock();
+            all.retain(|(one, failed)| *one != new && failed.elapsed() < LATE_WRITE_MAX);
+            all.push((new, Instant::now()));
+        }
+        outcome
     }
 
     fn api(&self, claim: &ResourceClaim) -> Api<ResourceClaim> {
