@@ -33,7 +33,7 @@ impl Endpoints {
         };
         let mut candidates = Vec::new();
         // A name of the type FQDN can look like an address, but has not been validated as one.
-        for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
+        for slice in slices.iter().filter(|slice| slice.address_type != "FQDN" && !is_headless(slice)) {
             let target = slice.ports.iter().flatten().find(is_same).and_then(|target| port_number(target.port));
             let Some(target) = target else { continue };
             for endpoint in slice.endpoints.iter().flatten() {
@@ -94,4 +94,9 @@ impl Candidate {
             ],
         }
     }
+}
+
+/// True for a slice that is only meant for DNS. kube-proxy does not watch these.
+fn is_headless(slice: &EndpointSlice) -> bool {
+    slice.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key("service.kubernetes.io/headless"))
 }

@@ -119,3 +119,14 @@ fn namespaces_are_spread_over_the_shared_sets_of_clients() {
     let used: BTreeSet<u8> = (0..500).map(|namespace| set_of(namespace, "a")).collect();
     assert_eq!(used, (0..affinity::SHARED_SETS).collect::<BTreeSet<u8>>());
 }
+
+#[test]
+fn slices_with_the_headless_label_are_ignored() {
+    let service = from_value(json!({"spec": {"clusterIPs": ["10.96.0.5"], "ports": [{"port": 80}]}})).unwrap();
+    for (label, wanted) in [("other", 1), ("service.kubernetes.io/headless", 0)] {
+        let slice = json!({"metadata": {"labels": {label: ""}}, "addressType": "IPv4",
+            "ports": [{"name": "", "port": 8080}], "endpoints": [{"addresses": ["10.0.0.1"]}]});
+        let plan = plan(&service, &[Arc::new(from_value(slice).unwrap())], &Options::default(), None);
+        assert_eq!(plan.routes.values().flat_map(Route::all_backends).count(), wanted);
+    }
+}
