@@ -14,6 +14,7 @@ mod failed_leader;
 #[cfg(test)]
 mod fixtures;
 mod forward;
+mod heartbeats;
 mod known_cluster;
 mod known_committed;
 mod leadership;

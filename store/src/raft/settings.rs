@@ -17,7 +17,9 @@ pub(crate) fn settings(config: &Config, cluster_id: u64) -> Result<Arc<openraft:
     let election_timeout_max = config.election_timeout.as_millis() as u64;
     let settings = openraft::Config {
         cluster_name: format!("{cluster_id:x}"),
-        heartbeat_interval: config.heartbeat_interval.as_millis() as u64,
+        // The timeout of a heartbeat, see `heartbeats`. openraft requires less than `election_timeout_min`.
+        heartbeat_interval: election_timeout_max / 2 * 4 / 5,
+        enable_heartbeat: false,
         election_timeout_min: election_timeout_max / 2,
         election_timeout_max,
         enable_pre_vote: Some(true),

@@ -4,6 +4,7 @@
 
 mod damage;
 mod full_disk;
+mod latency;
 mod long_faults;
 mod members;
 mod reads;

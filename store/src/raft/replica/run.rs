@@ -10,9 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{PreparedReplica, Replica};
 use crate::error::{Removed, StartError};
-use crate::raft::cluster_version;
 use crate::raft::read_index::ReadIndexRequester;
 use crate::raft::types::{Node, TypeConfig};
+use crate::raft::{cluster_version, heartbeats};
 
 const BOOTSTRAP: TaskKind = TaskKind { name: "store-bootstrap", on_error: OnError::ShutDown };
 const CLUSTER_VERSION: TaskKind = TaskKind { name: "store-cluster-version", on_error: OnError::ShutDown };
@@ -21,6 +21,7 @@ const READ_INDEX: TaskKind = TaskKind { name: "store-read-index", on_error: OnEr
 const LEASES: TaskKind = TaskKind { name: "store-leases", on_error: OnError::ShutDown };
 const CONSENSUS: TaskKind = TaskKind { name: "store-consensus", on_error: OnError::ShutDown };
 const MEMBERS: TaskKind = TaskKind { name: "store-members", on_error: OnError::ShutDown };
+const HEARTBEATS: TaskKind = TaskKind { name: "store-heartbeats", on_error: OnError::ShutDown };
 const FAILED_LEADER: TaskKind = TaskKind { name: "store-failed-leader", on_error: OnError::ShutDown };
 const LEADER_LOSS: TaskKind = TaskKind { name: "store-leader-loss", on_error: OnError::ShutDown };
 const SUSPENSION: TaskKind = TaskKind { name: "store-suspension", on_error: OnError::ShutDown };
@@ -53,6 +54,8 @@ impl PreparedReplica {
         supervisor.spawn(LEASES, crate::lease::run(Arc::clone(&replica), stop()));
         supervisor.spawn(CONSENSUS, watch_consensus(Arc::clone(&replica), stop()));
         supervisor.spawn(CLUSTER_VERSION, cluster_version::run(Arc::clone(&replica), stop()));
+        let interval = self.failed_leader.heartbeat_interval;
+        supervisor.spawn(HEARTBEATS, heartbeats::run(replica.raft.clone(), replica.leadership(), interval, stop()));
         supervisor.spawn(FAILED_LEADER, self.failed_leader.run(Arc::clone(&replica), stop()));
         supervisor.spawn(LEADER_LOSS, replica.leadership().watch_loss(stop()));
         supervisor.spawn(SUSPENSION, Arc::clone(&replica).watch_suspension(stop()));

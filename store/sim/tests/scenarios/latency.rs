@@ -1,0 +1,41 @@
+//! Members that need longer than a heartbeat interval to respond.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_stays_if_a_round_trip_takes_longer_than_the_heartbeat_interval() {
+    for one_way_milliseconds in [60, 180] {
+        let cluster = new_cluster(3, 17);
+        for member in 0..3 {
+            cluster.start(member).await.unwrap();
+        }
+        let leading = leader(&cluster).await;
+        put(&cluster, leading, "value").await.unwrap();
+        let before = term(&cluster, leading).await;
+        cluster.network.slow_down_method(Method::Append, Duration::from_millis(one_way_milliseconds));
+        tokio::time::sleep(TIMEOUT).await;
+        for member in 0..3 {
+            assert_eq!(term(&cluster, member).await, before, "{one_way_milliseconds} ms");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_sends_one_heartbeat_per_interval() {
+    let cluster = new_cluster(2, 18);
+    for member in 0..2 {
+        cluster.start(member).await.unwrap();
+    }
+    wait_for_version(&cluster, version::NEWEST).await;
+    cluster.network.record(Method::Append);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let heartbeats = cluster.network.take_recorded().len();
+    assert!((80..=110).contains(&heartbeats), "{heartbeats}");
+}
+
+/// The term in the response to a linearizable read.
+async fn term(cluster: &Cluster, member: usize) -> u64 {
+    let running = cluster.running(member).unwrap();
+    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+    call(&running, running.store.range(request)).await.unwrap().header.unwrap().raft_term
+}
