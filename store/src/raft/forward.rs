@@ -135,6 +135,9 @@ pub(super) async fn request_read_index(
 }
 
 /// Sends a question about a lease to the leader; `None` if the lease does not exist.
+///
+/// # Errors
+/// "not leader" also if the connection fails: unlike a command, the question may be sent again.
 pub(super) async fn request_lease(
     transport: &dyn Transport,
     leader: &Target,
@@ -142,7 +145,10 @@ pub(super) async fn request_lease(
     limit: Duration,
 ) -> Result<Option<i64>, Error> {
     let reply = transport.call(leader, Method::Lease, codec::encode(question), limit).await;
-    let reply = reply.map_err(|_| Error::TIMEOUT)?;
+    let reply = reply.map_err(|error| match error {
+        CallError::NotConnected(_) | CallError::Unreachable(_) => Error::NOT_LEADER,
+        CallError::Timeout | CallError::Rejected(_) => Error::TIMEOUT,
+    })?;
     let reply: Result<Option<i64>, WireError> = codec::decode(&reply).map_err(|_| Error::TIMEOUT)?;
     reply.map_err(Error::from)
 }

@@ -128,6 +128,17 @@ impl Leadership {
         })
     }
 
+    /// Waits until this member no longer follows `leader`, because of an election.
+    pub(super) async fn replaced(&self, leader: u64) {
+        let mut metrics = self.metrics.clone();
+        while metrics.borrow_watched().current_leader == Some(leader) {
+            if metrics.changed().await.is_err() {
+                // Consensus has stopped.
+                return;
+            }
+        }
+    }
+
     /// Waits until there has been no leader for so long that streams that require one must end.
     pub(crate) fn leader_lost(&self) -> impl Future<Output = ()> + use<> {
         let mut lost = self.lost.subscribe();

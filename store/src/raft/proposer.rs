@@ -38,7 +38,7 @@ const ENTRY_COMMANDS_MAX: usize = 1_024;
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Entries of this member that are proposed and not yet applied. Meanwhile commands queue, and share the next entry.
 const ENTRIES_UNDER_WAY_MAX: usize = 2;
-/// Forwarded messages that have no response yet.
+/// Forwarded messages that have no response from the current leader yet. Those to a former leader end with their timeout.
 const FORWARDS_UNDER_WAY_MAX: usize = 8;
 
 /// The task that turns commands into entries.
@@ -59,6 +59,7 @@ impl Proposer {
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), std::convert::Infallible> {
         let entries = Arc::new(Semaphore::new(ENTRIES_UNDER_WAY_MAX));
         let mut forwards = JoinSet::new();
+        let (mut forwarded_to, mut slots) = (None, Arc::new(Semaphore::new(0)));
         let mut taken: Vec<Proposal> = Vec::with_capacity(ENTRY_COMMANDS_MAX);
         let mut waiting: VecDeque<Proposal> = VecDeque::new();
         loop {
@@ -94,14 +95,23 @@ impl Proposer {
             fail_all(local.into_iter().map(|proposal| proposal.reply), &Error::NOT_LEADER);
             match self.leadership.leader() {
                 Some(leader) if !together.is_empty() => {
-                    if forwards.len() >= FORWARDS_UNDER_WAY_MAX {
-                        forwards.join_next().await;
+                    if forwarded_to.replace(leader.id) != Some(leader.id) {
+                        slots = Arc::new(Semaphore::new(FORWARDS_UNDER_WAY_MAX));
                     }
+                    let slot = tokio::select! {
+                        biased;
+                        slot = Arc::clone(&slots).acquire_owned() => slot.expect("never closed"),
+                        () = self.leadership.replaced(leader.id) => {
+                            return_operations(together);
+                            continue;
+                        }
+                    };
                     let (transport, state) = (Arc::clone(&self.transport), Arc::clone(&self.state));
                     let (id, limit) = (self.message_ids.next(), self.forward_timeout);
                     let returning = Arc::clone(&self.returning);
                     forwards.spawn(async move {
-                        forward::send(&*transport, &state, &returning, leader, id, together, limit).await
+                        forward::send(&*transport, &state, &returning, leader, id, together, limit).await;
+                        drop(slot);
                     });
                 }
                 // The client waits for a leader and tries again.

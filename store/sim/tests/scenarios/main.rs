@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod damage;
+mod forwarding;
 mod full_disk;
 mod latency;
 mod long_faults;

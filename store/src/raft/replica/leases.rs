@@ -24,7 +24,15 @@ impl Replica {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         loop {
             let reply = match self.leadership.leader() {
-                Some(leader) => forward::request_lease(&*self.transport, &leader, &question(), REQUEST_TIMEOUT).await,
+                Some(leader) => {
+                    let (question, limit) = (question(), deadline.saturating_duration_since(Instant::now()));
+                    tokio::select! {
+                        biased;
+                        reply = forward::request_lease(&*self.transport, &leader, &question, limit) => reply,
+                        // The lease could expire at the next leader before this call times out.
+                        () = self.leadership.replaced(leader.id) => Err(Error::NOT_LEADER),
+                    }
+                }
                 None => self.lease_here(question()).await,
             };
             match reply {
