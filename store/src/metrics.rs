@@ -99,6 +99,13 @@ impl Metrics {
         self.register(&Gauges::new(replica));
     }
 
+    /// Adds the gauge of the quota. `quota_bytes` is 0 for no limit, which etcd reports as a negative number.
+    pub(crate) fn register_quota(&self, quota_bytes: u64) {
+        let gauge = collector::gauge("etcd_server_quota_backend_bytes", "Quota of the state in bytes; -1 for none.");
+        gauge.set(if quota_bytes == 0 { -1 } else { i64::try_from(quota_bytes).unwrap_or(i64::MAX) });
+        self.register(&gauge);
+    }
+
     fn register<C: Collector + Clone + 'static>(&self, collector: &C) {
         let own = self.inner.registry.register(Box::new(collector.clone()));
         own.expect("the names of one member's metrics differ");

@@ -7,9 +7,16 @@ use store_types::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
+const QUOTA_BYTES: u32 = 1 << 30;
+
 async fn serve(data_dir: &std::path::Path) -> Member {
     let urls = vec!["http://127.0.0.1:0".to_owned()];
-    let config = Config { listen_client_urls: urls.clone(), listen_metrics_urls: urls, ..single(data_dir) };
+    let config = Config {
+        listen_client_urls: urls.clone(),
+        listen_metrics_urls: urls,
+        quota_bytes: QUOTA_BYTES.into(),
+        ..single(data_dir)
+    };
     start(config, &daemon::Supervisor::new()).await.unwrap()
 }
 
@@ -43,6 +50,7 @@ async fn metrics_have_etcds_names_and_current_values() {
         ("etcd_server_is_leader", 1.0),
         ("etcd_server_leader_changes_seen_total", 1.0),
         ("etcd_server_proposals_pending", 0.0),
+        ("etcd_server_quota_backend_bytes", f64::from(QUOTA_BYTES)),
         ("etcd_server_proposals_failed_total", 0.0),
         ("etcd_debugging_mvcc_watcher_total", 0.0),
         ("etcd_debugging_mvcc_watch_stream_total", 0.0),

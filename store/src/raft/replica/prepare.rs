@@ -54,6 +54,7 @@ impl PreparedReplica {
     ) -> Result<Self, StartError> {
         let identity = identity_file.identity();
         let metrics = Metrics::new();
+        metrics.register_quota(config.quota_bytes);
         let (log, state) = open(config, &metrics).await?;
         identity_file.check(StorageStatus {
             log_id: log.id(),
