@@ -11,7 +11,11 @@ pub(super) fn status(error: Error) -> Status {
 
 /// The status of a failed proposal. If there was no leader in time, etcd returns the error of an expired context.
 pub(super) fn proposal_status(error: Error) -> Status {
-    if error == Error::NO_LEADER { deadline_exceeded() } else { status(error) }
+    if error == Error::NO_LEADER {
+        return deadline_exceeded();
+    }
+    // etcd returns "leader changed" only for reads, so a client may assume that nothing was written.
+    status(if error == Error::LEADER_CHANGED { Error::TIMEOUT } else { error })
 }
 
 /// The error of gRPC for Go when the deadline of a call has passed.
@@ -64,6 +68,13 @@ mod tests {
         for error in Error::DOCUMENTED {
             assert_eq!(i32::from(status(error.clone()).code()), error.code as i32);
         }
+    }
+
+    #[test]
+    fn a_write_that_a_change_of_leader_interrupts_is_reported_as_timed_out() {
+        let status = proposal_status(Error::LEADER_CHANGED);
+        assert_eq!(status.code(), tonic::Code::Unavailable);
+        assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
     }
 
     #[test]
