@@ -59,7 +59,8 @@ pub struct Access {
     pub kubelet_insecure_tls: bool,
     /// True to let the default token of a pod expire after the requested hour, not after a year.
     pub no_token_extension: bool,
-    /// Longer lifetimes in TokenRequests are shortened to this. As in kube-apiserver, it does not limit the extension.
+    /// Longer lifetimes in TokenRequests are shortened to this. As in kube-apiserver, the default token of a pod is still
+    /// extended to a year, unless this limit has shortened it.
     pub token_seconds_max: Option<i64>,
     /// The `jwks_uri` in the OpenID configuration; by default it is at the address of this server.
     pub jwks_uri: Option<String>,

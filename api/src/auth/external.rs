@@ -1,7 +1,8 @@
 //! Authentication and authorization by other servers: issuers of JSON Web Tokens (OpenID Connect), and webhooks.
 //!
-//! The files have the formats of kube-apiserver. They are read again every minute; while one is invalid, the previous
-//! configuration stays in effect. Authentication and authorization are reloaded independently.
+//! The files have the formats of kube-apiserver. They are read again every minute; the previous configuration stays in effect while
+//! one is invalid, or while the keys of a new or changed issuer cannot be fetched.
+//! Authentication and authorization are reloaded independently.
 //!
 //! Certificates and tokens of the cluster itself never depend on these servers.
 

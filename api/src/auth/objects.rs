@@ -31,7 +31,7 @@ const TIMESTAMP_BYTES_MAX: usize = 64;
 /// Concurrent reads of the store, and updates that record the use of a token. Further ones wait. Authentication happens before the
 /// limits of requests in flight, so it needs its own limit. Namespaces take turns.
 const READS_MAX: usize = 64;
-/// Secrets of a service account that are searched for each request. The tokens in further ones cause no warning.
+/// Entries in the `secrets` of a service account that are searched for a legacy token. Further ones count as manually created.
 const LISTED_SECRETS_MAX: usize = 256;
 
 const SECRETS: EncodingKey = EncodingKey("auth/listed-secrets");

@@ -29,6 +29,7 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Returns the user who sends the request, and removes the `Authorization` header so that no handler sees it.
+    /// The notice is set if the use of the token must be reported.
     ///
     /// # Errors
     /// 401 without a reason; the reason is logged.

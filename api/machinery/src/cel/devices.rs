@@ -4,7 +4,7 @@ use super::library::quantities;
 use super::{Allowance, Program, Type};
 use serde_json::json;
 
-/// Attributes or capacities of one device.
+/// Maximum number of attributes or capacities of one device, and so of their domains.
 const ENTRIES_MAX: u64 = 32;
 /// Estimated cost of a selector; the limit of kube-apiserver.
 const COST_MAX: u64 = 1_000_000;
@@ -29,7 +29,7 @@ impl Program {
         }
     }
 
-    /// True if the loops of this selector over the domains of the largest device cost too much.
+    /// True if the estimated cost is above the limit. Only loops directly over `device.attributes` and `device.capacity` count.
     pub fn is_too_complex_for_devices(&self) -> bool {
         let domains = json!({"additionalProperties": {}, "maxProperties": ENTRIES_MAX});
         self.estimate(&json!({"properties": {"attributes": domains, "capacity": domains}}), Some(1)) > COST_MAX

@@ -21,7 +21,7 @@ impl Authorizer {
                 Link::Node => self.node_opinion(attributes).await,
                 Link::Rbac => self.rbac_opinion(attributes),
                 Link::Webhook(webhook) => {
-                    // Each webhook parses the selectors.
+                    // The selectors are parsed again for each webhook, which is slow if they are long.
                     if attributes.field_selector.len() + attributes.label_selector.len() > BRIEF_SELECTORS_BYTES_MAX {
                         self.wait_for_turn(attributes.caller).await;
                     }

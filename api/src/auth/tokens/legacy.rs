@@ -68,7 +68,7 @@ impl Tokens {
             return Err(TokenError::Invalidated);
         }
         let user = UserInfo::service_account(&claims.namespace, &claims.account, &claims.uid);
-        // A failed lookup only loses the warning.
+        // If the lookup fails, the token is still valid, and is reported as manually created.
         let is_listed = self.objects.lists_secret(&claims.namespace, &claims.account, &claims.secret).await == Ok(true);
         let notice =
             if is_listed { Notice::GeneratedSecret(claims.secret) } else { Notice::ManualSecret(claims.secret) };

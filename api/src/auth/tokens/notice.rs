@@ -13,7 +13,7 @@ pub enum Notice {
     GeneratedSecret(String),
     /// The token is in this Secret, which its service account does not list.
     ManualSecret(String),
-    /// The token is valid only because its lifetime was extended.
+    /// The token is valid only because its lifetime was extended. `late_seconds` have passed since the requested expiry.
     Stale { late_seconds: u64 },
 }
 

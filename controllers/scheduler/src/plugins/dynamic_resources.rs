@@ -174,7 +174,8 @@ impl DynamicResources {
             }
         }
         if let Some(first) = state.pending.first() {
-            // This claim is written first, which makes its earlier writes conflict. So the pod may use their devices.
+            // The pod may reuse the unconfirmed devices of its first pending claim. That claim is written before the others, and
+            // a late write of its older version then fails with a conflict.
             let unconfirmed = self.0.unconfirmed_except(&Key::of(first.as_ref()));
             let claims = listers.resource_claims.index().list();
             let assumed = assumed.values().chain(&unconfirmed).map(Arc::as_ref);

@@ -1,7 +1,7 @@
 //! The spec of the SubjectAccessReview that a webhook and its match conditions get.
 //!
-//! A requirement of a selector can be left out, because the webhook then decides about more objects than the request selects.
-//! A value of a requirement cannot.
+//! Long selectors are shortened by whole requirements, so the webhook decides about more objects than the request selects.
+//! Leaving out a single value of `In` would hide selected objects from the webhook.
 
 use crate::auth::authz::Attributes;
 use api_machinery::cel::Type;

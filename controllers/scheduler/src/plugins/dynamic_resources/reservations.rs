@@ -54,7 +54,7 @@ pub struct Reservations {
     planned: Mutex<HashMap<String, Vec<Planned>>>,
     /// New allocations, until the informer shows them.
     written: Mutex<Vec<Written>>,
-    /// With the time of the last failed request.
+    /// Allocations whose write has an unknown outcome, each with the time of its last failed request.
     unconfirmed: Mutex<Vec<(Unconfirmed, Instant)>>,
     writes: Semaphore,
 }
