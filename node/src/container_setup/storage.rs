@@ -176,7 +176,10 @@ impl ContainerSetup {
             let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
             let outcomes = jobs.map(|(volume, files, bytes, source)| {
                 let made = match source {
-                    Some(source) => {
+                    Some(mut source) => {
+                        if !is_read_only(&volume) {
+                            source.allow_formatting();
+                        }
                         let ownership = ownership.filter(|_| !is_read_only(&volume) && changed.insert(source.clone()));
                         claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership, &abandoned)
                     }

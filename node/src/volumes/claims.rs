@@ -48,6 +48,15 @@ pub(crate) enum Source {
     HostPath(PathBuf, String),
 }
 
+impl Source {
+    /// Allows [`mount`] to format an empty device.
+    pub(crate) fn allow_formatting(&mut self) {
+        if let Self::Local(_, Some(file_system)) = self {
+            file_system.may_format = true;
+        }
+    }
+}
+
 /// Reads the claim and its volume. Also returns the name of the PersistentVolume if it has `ReadWriteOncePod` and needs a reservation.
 ///
 /// # Errors
@@ -124,7 +133,7 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
     let (options, is_block) = (mount_options(&volume), is_block(&volume));
     let mut spec = volume.spec.unwrap_or_default();
     if let Some(local) = spec.local {
-        let file_system = (!is_block).then_some(FileSystem { kind: local.fs_type, options });
+        let file_system = (!is_block).then_some(FileSystem { kind: local.fs_type, options, may_format: false });
         return Ok(Bound::OnNode(Source::Local(local.path.into(), file_system)));
     }
     if let Some(host) = spec.host_path {

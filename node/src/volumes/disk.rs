@@ -16,6 +16,8 @@ const SIGNATURE_BYTES: u64 = 1 << 20;
 pub(crate) struct FileSystem {
     pub(super) kind: Option<String>,
     pub(super) options: Vec<String>,
+    /// False if the pod's claim has `readOnly`. That does not add the option `ro`, which would apply to all pods with the device.
+    pub(super) may_format: bool,
 }
 
 impl FileSystem {
@@ -34,7 +36,7 @@ impl FileSystem {
         }
         // All steps get the same device even if a link changes, and no program can take an absolute path for an option.
         let device = device.canonicalize()?.to_string_lossy().into_owned();
-        if !self.options.iter().any(|option| option == "ro") {
+        if self.may_format && !self.options.iter().any(|option| option == "ro") {
             format_if_empty(&device, kind)?;
         }
         fail_if_abandoned(abandoned)?;

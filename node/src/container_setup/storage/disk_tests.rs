@@ -47,6 +47,20 @@ async fn a_disk_is_not_formatted_if_it_has_partitions_or_is_raw_or_read_only() {
     }
 }
 
+#[tokio::test]
+async fn a_pod_with_a_read_only_claim_does_not_format_the_disk() {
+    let Some(disk) = Disk::new(&[]).await else { return };
+    let mut reader = json!(pod("containers", "volumeMounts"));
+    reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = true.into();
+    let reader: Pod = serde_json::from_value(reader).unwrap();
+    let setup = setup(disk.root.path(), json!({"local": {"path": disk.path}}));
+    assert!(setup.ensure_volumes(&reader, &[], &mut State::default()).await.unwrap_err().contains("mount failed"));
+    assert!(fs::read(&disk.path).unwrap().iter().all(|byte| *byte == 0));
+    disk.mount(json!({}), "volumeMounts").await.unwrap();
+    disk.remove_pod();
+    setup.ensure_volumes(&reader, &[], &mut State::default()).await.unwrap();
+}
+
 /// A loop device, and the folder of a node.
 struct Disk {
     root: TempDir,
