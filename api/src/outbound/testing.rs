@@ -34,7 +34,7 @@ pub(crate) struct Server {
 
 impl Server {
     /// `respond` gets the path and the body. Requests for `/hang` get no response, nor those for which it returns `"hang"`.
-    /// Those for `/fail` get a 500, as do those for which it returns `"unready"`.
+    /// Those for `/fail` get a 500, as do those for which it returns `"unready"`. For `"too large"` they get a 413.
     pub(crate) async fn start(respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params =
@@ -74,8 +74,9 @@ impl Server {
                             std::future::pending::<()>().await;
                         }
                         let fails = path == "/fail" || content == "unready";
+                        let status = if content == "too large" { 413 } else { 200 };
                         Response::builder()
-                            .status(if fails { 500 } else { 200 })
+                            .status(if fails { 500 } else { status })
                             .header(CONTENT_LENGTH, length)
                             .body(response)
                     }

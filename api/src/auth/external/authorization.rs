@@ -6,7 +6,9 @@ use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
 use crate::auth::authz::Attributes;
+use crate::outbound::Error;
 use crate::outbound::turns::{NoTurn, Turns};
+use ::http::StatusCode;
 use api_machinery::cel::Val;
 use api_machinery::value::str_or_empty;
 use serde::Deserialize;
@@ -204,7 +206,7 @@ impl Webhook {
         let _turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
             Ok(turn) => turn,
             Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
-                return Err(crate::outbound::Error::Timeout.to_string());
+                return Err(Error::Timeout.to_string());
             }
             // The failure policy does not apply: users could skip a webhook that denies their requests by sending many.
             Err(NoTurn::Timeout | NoTurn::QueueFull) => {
@@ -218,9 +220,9 @@ impl Webhook {
         }
         let status = match self.call(&review).await {
             Ok(status) => status,
-            // Deny regardless of the failure policy. Many webhooks echo the request, so a client could bypass a denial with a
-            // selector that makes the response too large.
-            Err(error) if error.is_too_large() => {
+            // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
+            // or the response: many webhooks echo the request.
+            Err(error) if error.is_too_large() || matches!(error, Error::Status(StatusCode::PAYLOAD_TOO_LARGE)) => {
                 return Ok(Opinion { allows: Some(false), reason: String::new(), error: error.to_string() });
             }
             Err(error) => return Err(error.to_string()),
@@ -236,7 +238,7 @@ impl Webhook {
 
     /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
     /// could repeat a request until a single call fails.
-    async fn call(&self, review: &str) -> Result<Value, crate::outbound::Error> {
+    async fn call(&self, review: &str) -> Result<Value, Error> {
         let deadline = Instant::now() + self.timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);

@@ -453,6 +453,21 @@ async fn a_long_selector_does_not_skip_an_authorization_webhook_that_repeats_the
 }
 
 #[tokio::test]
+async fn a_long_selector_does_not_skip_an_authorization_webhook_that_limits_its_requests() {
+    let fits = |review: &Value| review.to_string().len() <= 100 << 10;
+    let server = Server::start(
+        move |_, review| if fits(review) { json!({"status": {"denied": true}}) } else { json!("too large") },
+    )
+    .await;
+    let authorizer = Authorizer::default();
+    add_webhook(&authorizer, &server);
+    // This selector matches all objects and fits into a URL.
+    let (user, selector) = (UserInfo::new("jane", ["dev"]), format!("metadata.name!={}", "\x01".repeat(20_000)));
+    let list = Attributes { field_selector: &selector, ..Attributes::on_object(&user, "list", "", "pods", "") };
+    assert!(authorizer.decide(&list).await.denied);
+}
+
+#[tokio::test]
 async fn one_failed_call_does_not_skip_the_denial_of_an_authorization_webhook() {
     for kind in ["unready", "cut"] {
         let failure = Mutex::new(Some(json!(kind)));
