@@ -39,7 +39,7 @@ pub(crate) enum Remote {
     Csi(Box<csi::Volume>),
 }
 
-/// Folder or file of the node that a claim is bound to.
+/// Folder, file or block device of the node that a claim is bound to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// It must exist, and gets the group of the pod unless it is read-only. With `volumeMode: Block` it has no file system.
@@ -173,6 +173,7 @@ fn only_conditions(status: PersistentVolumeClaimStatus) -> PersistentVolumeClaim
 }
 
 /// Mounts a volume on `target`, unless something is mounted there. `group` is the `fsGroup` of the pod.
+/// After [`Source::allow_formatting`], a block device without a signature is formatted first.
 ///
 /// # Errors
 /// The path does not exist or has another type, or the mount failed.

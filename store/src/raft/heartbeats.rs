@@ -2,6 +2,7 @@
 //!
 //! openraft has one setting for the interval of heartbeats and for their timeout. A leader whose followers need longer than the interval
 //! to respond would lose its quorum. So that setting is only the timeout here (`settings.rs`), and this task keeps the interval.
+//! Only one heartbeat per follower is in flight, so a lost one delays the next by that timeout.
 
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};

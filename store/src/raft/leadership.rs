@@ -128,7 +128,7 @@ impl Leadership {
         })
     }
 
-    /// Waits until this member no longer follows `leader`, because of an election.
+    /// Waits until this member no longer follows `leader`: it has another leader or none, or consensus has stopped.
     pub(super) async fn replaced(&self, leader: u64) {
         let mut metrics = self.metrics.clone();
         while metrics.borrow_watched().current_leader == Some(leader) {

@@ -26,7 +26,7 @@ use super::types::{Node, TypeConfig, Vote};
 use crate::inputs::Inputs;
 use crate::peer::{CallError, Method, Target, Transport};
 
-/// Replication may wait longer than a heartbeat: the response comes after the follower's sync.
+/// Replication may wait longer than the timeout of a heartbeat: the response comes after the follower's sync.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Pause before a snapshot is sent again to a member that had responded; doubled with each failure.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
