@@ -256,8 +256,8 @@ impl Stored {
         self.encodings.finished().find(|(found, _)| *found == key).map(|(_, bytes)| &bytes[..])
     }
 
-    /// Loads the fields that a list reads into the CPU's cache. In this short loop, the CPU waits for many objects at once. A loop
-    /// that also changes reference counts waits for each one in turn.
+    /// Loads the fields that a list reads into the CPU's cache. This loop only reads, so its cache misses overlap. In a loop
+    /// that changes reference counts, they happen one after another.
     pub fn preload<'a>(objects: impl IntoIterator<Item = &'a Arc<Self>>) {
         for object in objects {
             let encoded_bytes = object.encodings.first.get().map(|(_, bytes)| bytes.len());

@@ -14,7 +14,7 @@ pub(super) fn proposal_status(error: Error) -> Status {
     if error == Error::NO_LEADER {
         return deadline_exceeded();
     }
-    // etcd returns "leader changed" only for reads, so a client may assume that nothing was written.
+    // etcd returns "leader changed" only for reads. A client could wrongly conclude from it that nothing was written.
     status(if error == Error::LEADER_CHANGED { Error::TIMEOUT } else { error })
 }
 
