@@ -5,6 +5,7 @@
 
 mod collector;
 mod disk;
+mod network;
 
 use collector::Gauges;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use prometheus::{Encoder, Histogram, HistogramOpts, IntCounter, IntGauge, Regist
 use std::sync::{Arc, Weak};
 
 pub(crate) use disk::MeteredDisk;
+pub(crate) use network::{MeteredTransport, NetworkMetrics};
 
 use crate::raft::Replica;
 use crate::rpc::call_metrics::CallMetrics;
@@ -37,6 +39,7 @@ struct Inner {
     proposals_pending: IntGauge,
     watch_streams: IntGauge,
     calls: CallMetrics,
+    network: NetworkMetrics,
 }
 
 /// Increments a gauge until it is dropped.
@@ -80,6 +83,7 @@ impl Metrics {
             ),
             watch_streams: collector::gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams."),
             calls: CallMetrics::new(),
+            network: NetworkMetrics::new(),
         };
         let metrics = Self { inner: Arc::new(inner) };
         let inner = &metrics.inner;
@@ -91,6 +95,7 @@ impl Metrics {
         metrics.register(&inner.watch_streams);
         metrics.register(inner.calls.started());
         metrics.register(inner.calls.handled());
+        inner.network.register(&metrics);
         metrics
     }
 
@@ -140,6 +145,10 @@ impl Metrics {
     /// Calls from clients.
     pub(crate) fn calls(&self) -> &CallMetrics {
         &self.inner.calls
+    }
+
+    pub(crate) fn network(&self) -> &NetworkMetrics {
+        &self.inner.network
     }
 
     pub(crate) fn leader_changed(&self) {

@@ -24,6 +24,7 @@ use super::snapshot::{self, SendError, Snapshot, SnapshotData};
 use super::stall::StallCheck;
 use super::types::{Node, TypeConfig, Vote};
 use crate::inputs::Inputs;
+use crate::metrics::Metrics;
 use crate::peer::{CallError, Method, Target, Transport};
 
 /// Replication may wait longer than the timeout of a heartbeat: the response comes after the follower's sync.
@@ -44,6 +45,7 @@ pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) inputs: Inputs,
     pub(crate) stall: Arc<StallCheck>,
+    pub(crate) metrics: Metrics,
 }
 
 /// Sends messages to one member.
@@ -57,6 +59,7 @@ pub(crate) struct Connection {
     peers: Peers,
     inputs: Inputs,
     stall: Arc<StallCheck>,
+    metrics: Metrics,
     snapshot_pause: Duration,
 }
 
@@ -74,6 +77,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: self.peers.clone(),
             inputs: self.inputs.clone(),
             stall: Arc::clone(&self.stall),
+            metrics: self.metrics.clone(),
             snapshot_pause: Duration::ZERO,
         }
     }
@@ -125,7 +129,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             true => option.hard_ttl(),
             false => option.hard_ttl().max(APPEND_TIMEOUT_MIN),
         };
+        let sent = Instant::now();
         let reply = self.call(RPCTypes::AppendEntries, Method::Append, encode_append(&request), limit).await?;
+        if request.entries.is_empty() {
+            let seconds = sent.elapsed().as_secs_f64();
+            self.metrics.network().update_peer(self.target.id, |series| series.round_trip_seconds.observe(seconds));
+        }
         let reply: AppendReply = codec::decode(&reply).map_err(malformed)?;
         Ok(reply.into())
     }

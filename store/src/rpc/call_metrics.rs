@@ -8,7 +8,7 @@ use tonic::Code;
 use tonic::body::Body;
 
 /// All served methods: service, method, type. Other calls are not counted, because clients could create any number of labels.
-const METHODS: [(&str, &str, &str); 22] = [
+const METHODS: [(&str, &str, &str); 27] = [
     ("etcdserverpb.KV", "Range", UNARY),
     ("etcdserverpb.KV", "RangeStream", SERVER_STREAM),
     ("etcdserverpb.KV", "Put", UNARY),
@@ -21,13 +21,18 @@ const METHODS: [(&str, &str, &str); 22] = [
     ("etcdserverpb.Lease", "LeaseKeepAlive", BOTH_STREAM),
     ("etcdserverpb.Lease", "LeaseTimeToLive", UNARY),
     ("etcdserverpb.Lease", "LeaseLeases", UNARY),
+    ("etcdserverpb.Cluster", "MemberAdd", UNARY),
+    ("etcdserverpb.Cluster", "MemberRemove", UNARY),
+    ("etcdserverpb.Cluster", "MemberUpdate", UNARY),
     ("etcdserverpb.Cluster", "MemberList", UNARY),
+    ("etcdserverpb.Cluster", "MemberPromote", UNARY),
     ("etcdserverpb.Maintenance", "Alarm", UNARY),
     ("etcdserverpb.Maintenance", "Status", UNARY),
     ("etcdserverpb.Maintenance", "Defragment", UNARY),
     ("etcdserverpb.Maintenance", "Hash", UNARY),
     ("etcdserverpb.Maintenance", "HashKV", UNARY),
     ("etcdserverpb.Maintenance", "Snapshot", SERVER_STREAM),
+    ("etcdserverpb.Maintenance", "MoveLeader", UNARY),
     ("grpc.health.v1.Health", "Check", UNARY),
     ("grpc.health.v1.Health", "List", UNARY),
     ("grpc.health.v1.Health", "Watch", SERVER_STREAM),

@@ -17,6 +17,7 @@ use tonic::body::Body;
 use super::exchange::Exchange;
 use super::http2;
 use crate::config::ConnectionLimits;
+use crate::metrics::NetworkMetrics;
 
 /// Input that is read with one system call. h2 alone would read only the free part of its buffer, which is 8 KiB or less.
 const READ_BYTES: usize = 32 << 10;
@@ -42,6 +43,11 @@ pub(super) trait Service: Clone + Send + Sync + 'static {
 
     /// Serves a request over HTTP/2: frequent calls directly, others by [`Self::handle`].
     fn serve(&self, exchange: Exchange) -> BoxFuture<'static, ()>;
+
+    /// The metrics that count the traffic over HTTP/2, if this listener serves gRPC clients.
+    fn client_metrics(&self) -> Option<&NetworkMetrics> {
+        None
+    }
 }
 
 /// Serves a connection to its end. When `stop` is cancelled, no further requests are accepted, and running ones finish.

@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong};
+use prometheus::IntCounter;
 use std::future::{pending, poll_fn};
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -20,6 +21,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
+use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{BoxError, Service};
@@ -50,6 +52,9 @@ pub(super) async fn serve(
     service: impl Service,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
+    let metrics = service.client_metrics();
+    let io = InspectReader::new(io, count_bytes(metrics.map(|metrics| &metrics.client_received_bytes)));
+    let io = InspectWriter::new(io, count_bytes(metrics.map(|metrics| &metrics.client_sent_bytes)));
     let io = Gathered::new(io, GATHERED_BYTES_MAX);
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams_max)
@@ -84,6 +89,14 @@ pub(super) async fn serve(
     // Every turn ends by sending the gathered output. If the client does not read, that waits with the waker of the socket.
     let socket = wakers.of(Part::Socket);
     poll_fn(|task| io.poll_turn(&mut Context::from_waker(socket), |_| wakers.poll(task, &mut poll_part))).await
+}
+
+fn count_bytes(counter: Option<&IntCounter>) -> impl FnMut(&[u8]) {
+    move |bytes| {
+        if let Some(counter) = counter {
+            counter.inc_by(bytes.len() as u64);
+        }
+    }
 }
 
 /// Reads and writes frames, and starts the new requests. Ready when the connection has ended.

@@ -20,6 +20,7 @@ use super::key_calls::KeyCall;
 use super::pages::{misdirected, page};
 use super::status::{deadline_exceeded, too_large};
 use crate::local_store::LocalStore;
+use crate::metrics::NetworkMetrics;
 
 /// Handles the requests of a listener for clients. Cheap to clone.
 #[derive(Clone)]
@@ -77,6 +78,10 @@ impl Service for HttpService {
             Some(call) => call.serve(&self.store, exchange),
             None => exchange.serve(|request| self.handle(request)),
         }
+    }
+
+    fn client_metrics(&self) -> Option<&NetworkMetrics> {
+        self.dispatch.is_some().then(|| self.store.metrics().network())
     }
 }
 

@@ -131,6 +131,66 @@ async fn calls_are_counted_by_method_and_code_as_grpc_for_go_does() {
     member.shut_down().await;
 }
 
+// proves: ST-38
+#[tokio::test]
+async fn every_method_of_the_api_has_counters() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let (_, metrics) = request(member.client_addresses()[0], "GET", "/metrics").await;
+    let definitions = include_str!("../../types/proto/rpc.proto").lines();
+    let methods: Vec<_> = definitions.filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next()).collect();
+    assert!(methods.contains(&"Range"));
+    for method in methods {
+        assert!(metrics.contains(&format!("grpc_method=\"{method}\"")), "{method}");
+    }
+    member.shut_down().await;
+}
+
+// proves: ST-38
+#[tokio::test]
+async fn the_bytes_of_grpc_clients_are_counted() {
+    let directory = tempfile::tempdir().unwrap();
+    let member = serve(directory.path()).await;
+    let channel = connect(&member).await;
+    unary::<_, pb::PutResponse>(&channel, "/etcdserverpb.KV/Put", put("k", &"v".repeat(100_000))).await.unwrap();
+    for _ in 0..3 {
+        unary::<_, pb::RangeResponse>(&channel, "/etcdserverpb.KV/Range", get("k")).await.unwrap();
+    }
+    let (_, metrics) = request(member.client_addresses()[0], "GET", "/metrics").await;
+    let kilobytes =
+        |direction| (value(&metrics, &format!("etcd_network_client_grpc_{direction}_bytes_total")) / 1e3).floor();
+    assert_eq!((kilobytes("received"), kilobytes("sent")), (100.0, 300.0));
+    member.shut_down().await;
+}
+
+// proves: ST-38
+#[tokio::test]
+async fn traffic_and_failures_are_counted_for_each_member_until_it_is_removed() {
+    let cluster = Cluster::start(|config| config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()]).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let scrape = async |index| request(cluster.member(index).metrics_addresses()[0], "GET", "/metrics").await.1;
+    let until_at_least = async |index, series: String, minimum: f64| {
+        eventually(&series, || async { (value(&scrape(index).await, &series) >= minimum).then_some(()) }).await;
+    };
+    let to = format!("{{To=\"{:x}\"}}", cluster.id(follower));
+    let from = format!("{{From=\"{:x}\"}}", cluster.id(leader));
+
+    put_at(&cluster.client(leader), "k", &"v".repeat(1_000_000)).await;
+    until_at_least(leader, format!("etcd_network_peer_sent_bytes_total{to}"), 1e6).await;
+    until_at_least(follower, format!("etcd_network_peer_received_bytes_total{from}"), 1e6).await;
+    until_at_least(leader, format!("etcd_network_peer_round_trip_time_seconds_count{to}"), 1.0).await;
+    assert!(!scrape(leader).await.contains(&from), "a member has no series for itself");
+
+    let failures = format!("etcd_network_peer_sent_failures_total{to}");
+    let before = value(&scrape(leader).await, &failures);
+    cluster.net.cut(cluster.id(follower));
+    until_at_least(leader, failures, before + 1.0).await;
+
+    cluster.member(leader).members().remove(cluster.id(follower)).await.unwrap();
+    let id = format!("{:x}", cluster.id(follower));
+    eventually("the series are removed", || async { (!scrape(leader).await.contains(&id)).then_some(()) }).await;
+}
+
 #[tokio::test]
 async fn health_and_version_are_served_as_in_etcd() {
     let directory = tempfile::tempdir().unwrap();

@@ -20,6 +20,18 @@ const REJECTION_DELAY: Duration = Duration::from_secs(1);
 #[async_trait::async_trait]
 impl Handler for Replica {
     async fn handle(&self, from: u64, method: Method, request: Bytes) -> Result<Bytes, String> {
+        let request_bytes = request.len() as u64;
+        let outcome = self.dispatch(from, method, request).await;
+        self.metrics.network().update_peer(from, |series| {
+            series.received_bytes.inc_by(request_bytes);
+            series.sent_bytes.inc_by(outcome.as_ref().map_or(0, Bytes::len) as u64);
+        });
+        outcome
+    }
+}
+
+impl Replica {
+    async fn dispatch(&self, from: u64, method: Method, request: Bytes) -> Result<Bytes, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         if matches!(method, Method::Append | Method::Vote | Method::PreVote | Method::TransferLeader | Method::Snapshot)
         {
@@ -78,9 +90,7 @@ impl Handler for Replica {
             Method::Greet => self.bootstrap.handle_greeting(from, &request, self.acknowledged_by(from)),
         }
     }
-}
 
-impl Replica {
     /// Reads a request for a vote. Fails if the candidate must not be elected.
     fn vote_request(&self, request: &Bytes) -> Result<VoteRequest<TypeConfig>, String> {
         let message: VoteMessage = codec::decode(request).map_err(|error| error.to_string())?;

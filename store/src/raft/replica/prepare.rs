@@ -13,7 +13,7 @@ use crate::data_dir::{IdentityFile, StorageStatus};
 use crate::error::{Removed, StartError, TooOld};
 use crate::identity;
 use crate::lease::Lessor;
-use crate::metrics::Metrics;
+use crate::metrics::{MeteredTransport, Metrics};
 use crate::peer::{Target, Transport};
 use crate::raft::RESTORED_POSITION;
 use crate::raft::bootstrap::{Bootstrap, Described};
@@ -55,6 +55,8 @@ impl PreparedReplica {
         let identity = identity_file.identity();
         let metrics = Metrics::new();
         metrics.register_quota(config.quota_bytes);
+        let transport: Arc<dyn Transport> =
+            Arc::new(MeteredTransport { inner: transport, metrics: metrics.clone(), own_id: identity.member_id });
         let (log, state) = open(config, &metrics).await?;
         identity_file.check(StorageStatus {
             log_id: log.id(),
@@ -97,6 +99,7 @@ impl PreparedReplica {
             peers: peers.clone(),
             inputs: config.inputs.clone(),
             stall: Arc::clone(&stall),
+            metrics: metrics.clone(),
         };
         let settings = settings::settings(config, identity.cluster_id)?;
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
