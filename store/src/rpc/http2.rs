@@ -40,6 +40,9 @@ pub(super) const MEMBER_FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 2;
 const GATHERED_BYTES_MAX: usize = 2 * RECORD_BYTES;
 /// Size of the headers of a request.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// Requests that a client may cancel before the server has started them; more end the connection with all its watches. After a pause
+/// of the process, the socket holds every request that has timed out meanwhile.
+const CANCELLED_REQUESTS_MAX: usize = 10_000;
 
 /// The requests that run on a connection.
 type Requests = FuturesUnordered<CatchUnwind<AssertUnwindSafe<BoxFuture<'static, ()>>>>;
@@ -58,6 +61,7 @@ pub(super) async fn serve(
     let io = Gathered::new(io, GATHERED_BYTES_MAX);
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams_max)
+        .max_pending_accept_reset_streams(CANCELLED_REQUESTS_MAX)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
         .max_frame_size(frame_bytes_max)

@@ -114,6 +114,25 @@ async fn a_request_that_waits_does_not_block_the_next_one() {
     assert_eq!(connected.exchange(b"next".into()).await, b"next");
 }
 
+#[tokio::test(start_paused = true)]
+async fn many_cancelled_requests_do_not_end_their_connection() {
+    let (ours, theirs) = tokio::io::duplex(1 << 20);
+    let (mut client, connection) = h2::client::handshake(theirs).await.unwrap();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(connection.map(drop));
+    let mut request = || client.send_request(Request::post("http://store/").body(()).unwrap(), false).unwrap();
+    let (response, mut body) = request();
+    for _ in 0..1_000 {
+        let _cancelled = request();
+        wait_until_idle().await;
+    }
+    // The server reads all requests and their cancellations at once, as after a pause of its process.
+    let (limits, stop) = (ConnectionLimits::default(), CancellationToken::new());
+    tasks.spawn(serve(ours, CLIENT_FRAME_BYTES_MAX, limits, Handler(Arc::new(echo)), stop).map(drop));
+    body.send_data("open".into(), true).unwrap();
+    assert_eq!(read_to_end(response).await.0, b"open");
+}
+
 #[tokio::test]
 async fn a_request_that_panics_ends_alone() {
     let mut connected = Connected::new(|exchange| match exchange.reply.stream_id().as_u32() {
