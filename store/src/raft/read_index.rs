@@ -10,7 +10,7 @@
 //! sends its vote with its request. If the leader has the same vote, and the two members are a quorum, the request is the
 //! confirmation ([`confirmed_index`]).
 
-use openraft::{ReadPolicy, ServerState};
+use openraft::{RaftState, ReadPolicy, ServerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use super::leadership::Leadership;
 use super::log_store::LogStore;
 use super::returning::ReturningClients;
 use super::state_machine::Raft;
-use super::types::{LogId, Membership, Vote};
+use super::types::{LogId, Membership, TypeConfig, Vote};
 use crate::peer::Transport;
 use crate::probe::{Bug, planted};
 
@@ -93,13 +93,19 @@ impl ReadIndexRequester {
 
 /// The read index for a follower that had `vote` when it sent its request. `None` if heartbeats have to confirm the leadership.
 pub(super) async fn confirmed_index(raft: &Raft, follower: u64, vote: Vote) -> Option<u64> {
-    let index = raft.with_raft_state(move |state| {
+    let confirm = move |state: &RaftState<TypeConfig>| {
         let committed = *state.local_committed().filter(|_| state.server_state == ServerState::Leader)?;
         let members = state.membership_state.effective().membership();
         let is_confirmed = confirms(follower, vote, *state.vote_ref(), committed, members);
         (is_confirmed || planted(Bug::ConfirmWithoutQuorum)).then_some(committed.index)
-    });
-    tokio::time::timeout(ROUND_TIMEOUT, index).await.ok()?.ok()?
+    };
+    // Not `with_raft_state`, which logs an error whenever the follower has cancelled its request.
+    let (sender, confirmed) = oneshot::channel();
+    let index = async {
+        raft.external_request(move |state| _ = sender.send(confirm(state))).await.ok()?;
+        confirmed.await.ok()?
+    };
+    tokio::time::timeout(ROUND_TIMEOUT, index).await.ok()?
 }
 
 /// True if a follower's vote proves that the leader knows everything that was committed before the follower sent it.
