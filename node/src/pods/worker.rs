@@ -6,6 +6,7 @@ mod hardware;
 mod image_volumes;
 mod images;
 mod isolation;
+mod pace;
 mod readiness;
 mod reporting;
 mod resizing;
@@ -67,6 +68,7 @@ pub struct Worker {
     health: Health,
     context: status::Context,
     written: written::Written,
+    pace: pace::Pace,
     probes: Probes,
     volumes: storage::State,
     /// True if the pod has ended and its volumes are removed.
@@ -115,6 +117,7 @@ impl Worker {
             probes,
             context,
             written: written::Written::default(),
+            pace: pace::Pace::default(),
             volumes: storage::State::default(),
             has_removed_volumes: false,
             has_stopped_sandbox: false,
@@ -174,13 +177,19 @@ impl Worker {
                     None => std::future::pending().await,
                 }
             };
+            let changed = async {
+                if let Some(delay) = self.pace.delay() {
+                    tokio::time::sleep(delay).await;
+                }
+                self.pod.changed().await
+            };
             tokio::select! {
                 biased;
                 () = token.cancelled() => return,
                 () = self.removed.cancelled() => return Box::pin(self.clean_up(&pod, &token)).await,
                 () = woken => {}
                 () = later => {}
-                changed = self.pod.changed() => if changed.is_err() { return },
+                changed = changed => if changed.is_err() { return },
             }
         }
     }

@@ -60,6 +60,7 @@ impl Worker {
             false => status::patch(pod, status),
         };
         let Some(patch) = patch else { return Ok(()) };
+        self.pace.count_write(&status::full_name(pod));
         // The response for a static pod is its mirror pod.
         if let Some(response) = self.patch_status(pod, patch).await?.filter(|_| !is_static(pod)) {
             self.written.record(response);
