@@ -114,6 +114,9 @@ impl Plugins {
                 self.node_selectors = serde_json::from_value(settings).map_err(|error| error.to_string())?
             }
             "EventRateLimit" => self.event_limits = event_rate_limit::read(settings)?,
+            "ResourceQuota" if settings["kind"] == "Configuration" => {
+                self.quota = typed(settings, "resourcequota.admission.k8s.io", "Configuration")?;
+            }
             "ResourceQuota" => self.quota = typed(settings, "apiserver.config.k8s.io", "ResourceQuotaConfiguration")?,
             "MutatingAdmissionWebhook" => self.mutating_users = Users::read(settings)?,
             "ValidatingAdmissionWebhook" => self.validating_users = Users::read(settings)?,

@@ -240,3 +240,15 @@ async fn a_limited_priority_class_needs_a_quota_that_selects_it() {
     }
     server.post(PODS, &critical).await.expect(201);
 }
+
+#[tokio::test]
+async fn the_former_kind_of_the_quota_configuration_is_accepted() {
+    for version in ["v1alpha1", "v1beta1"] {
+        let config = json!({"apiVersion": format!("resourcequota.admission.k8s.io/{version}"), "kind": "Configuration",
+            "limitedResources": [{"resource": "pods", "matchContains": ["pods"]}]});
+        let server =
+            super::plugins::server_with("", "", json!([{"name": "ResourceQuota", "configuration": config}])).await;
+        let (.., message) = server.post(PODS, &pod("p")).await.rejection();
+        assert!(message.contains("insufficient quota to consume"), "{message}");
+    }
+}
