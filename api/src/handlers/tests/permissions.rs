@@ -87,6 +87,23 @@ async fn a_patch_of_the_status_of_a_claim_needs_permissions_to_patch() {
 }
 
 #[tokio::test]
+async fn the_rejection_of_a_claims_status_names_the_user_and_the_driver() {
+    let mut server = Server::start().await;
+    let (status, mut patch) = device_claim(&server, false).await;
+    let device = patch["status"]["allocation"]["devices"]["results"][0].clone();
+    let driver = &device["driver"];
+    patch["status"]["devices"] = json!([{"driver": driver, "pool": device["pool"], "device": device["device"]}]);
+    act_with(&mut server, json!({"verbs": ["patch"], "apiGroups": ["*"], "resources": ["resourceclaims/status"]}));
+    let (.., message) = server.patch(&status, "merge-patch", &patch).await.rejection();
+    for ending in [
+        r#"is forbidden: User "jane" cannot patch resource "resourceclaims/binding""#.to_owned(),
+        format!(r#"{driver} is forbidden: User "jane" cannot arbitrary-node:patch resource "resourceclaims/driver""#),
+    ] {
+        assert!(message.contains(&format!("permission: resourceclaims.resource.k8s.io {ending}")), "{message}");
+    }
+}
+
+#[tokio::test]
 async fn an_empty_allocation_or_node_selector_is_a_change_of_a_claim() {
     let mut server = Server::start().await;
     let (status, allocation) = device_claim(&server, false).await;

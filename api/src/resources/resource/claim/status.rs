@@ -9,6 +9,7 @@ use crate::resources::check;
 use crate::resources::pod_spec::affinity::validate_node_selector;
 use crate::resources::value::{has, list, remove, same, set, text};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::status::Status;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -170,10 +171,10 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
     };
     let is_bound = !same_allocation(&after["allocation"], &before["allocation"])
         || !same(&after["reservedFor"], &before["reservedFor"]);
-    if is_bound && !authorizer.permits(&access(verb, "binding", "", "")).await {
+    if is_bound && let Err(denial) = require(authorizer, &access(verb, "binding", "", "")).await {
         let text = format!(
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", \
-             verb=\"{verb}\" permission"
+             verb=\"{verb}\" permission: {denial}"
         );
         errors.push(Error::forbidden(&Path::of(&["status", "allocation"]), text));
     }
@@ -189,19 +190,31 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
         if let Err(late) = cx.deadline.check() {
             return Error::forbidden(&Path::of(&["status", "devices"]), late.message).into();
         }
-        let mut is_allowed = false;
-        for &verb in verbs {
-            is_allowed = is_allowed || authorizer.permits(&access(verb, "driver", cx.namespace, driver)).await;
+        let mut outcome = require(authorizer, &access(verbs[0], "driver", cx.namespace, driver)).await;
+        for &verb in &verbs[1..] {
+            if outcome.is_err() && authorizer.permits(&access(verb, "driver", cx.namespace, driver)).await {
+                outcome = Ok(());
+            }
         }
-        if !is_allowed {
+        if let Err(denial) = outcome {
             let text = format!(
-                "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission",
+                "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"[{}]\" permission: {denial}",
                 verbs.join(" ")
             );
             errors.push(Error::forbidden(&Path::of(&["status", "devices"]), text));
         }
     }
     errors
+}
+
+/// The error is the message of a request without this permission.
+async fn require(authorizer: &Authorizer, attributes: &Attributes<'_>) -> Result<(), String> {
+    let decision = authorizer.decide(attributes).await;
+    if decision.allowed {
+        return Ok(());
+    }
+    let causes: Vec<String> = [decision.error, decision.reason].into_iter().filter(|cause| !cause.is_empty()).collect();
+    Err(Status::not_authorized(&attributes.for_status(), &causes.join(": ")).message)
 }
 
 fn changed_drivers<'a>(after: &'a Value, before: &'a Value) -> BTreeSet<&'a str> {
