@@ -42,6 +42,16 @@ pub(crate) struct History {
     pub old: Vec<Arc<ControllerRevision>>,
 }
 
+impl History {
+    /// Removes and returns the old revisions that have the same data as the current one.
+    pub(crate) fn take_duplicates(&mut self) -> Vec<Arc<ControllerRevision>> {
+        // The current revision is not packed if it is the response to a write.
+        let mut data = self.current.data.0.clone();
+        pack(&mut data);
+        self.old.extract_if(.., |revision| revision.data.0 == data).collect()
+    }
+}
+
 /// Result of the search for the current revision.
 #[derive(Debug)]
 enum Found {
@@ -183,11 +193,15 @@ pub(crate) async fn clean_up(
     api: &Api<ControllerRevision>,
 ) -> Result<(), kube::Error> {
     for revision in surplus(history, limit, in_use) {
-        let preconditions = Preconditions { uid: revision.metadata.uid.clone(), resource_version: None };
-        let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
-        ignore_gone_or_changed(api.delete(name(&revision.metadata), &parameters).await)?;
+        delete(revision, api).await?;
     }
     Ok(())
+}
+
+pub(crate) async fn delete(revision: &ControllerRevision, api: &Api<ControllerRevision>) -> Result<(), kube::Error> {
+    let preconditions = Preconditions { uid: revision.metadata.uid.clone(), resource_version: None };
+    let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+    ignore_gone_or_changed(api.delete(name(&revision.metadata), &parameters).await)
 }
 
 /// The revisions to delete. A negative limit keeps all.

@@ -94,6 +94,13 @@ impl Pods {
         Ok(())
     }
 
+    pub(crate) async fn set_label(&self, key: &Key, pod: &Pod, label: &str, value: &str) -> Result<(), kube::Error> {
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
+        let patch = Patch::Merge(json!({"metadata": {"uid": pod.metadata.uid, "labels": {label: value}}}));
+        self.writes.record(key, &api.patch(name(&pod.metadata), &PatchParams::default(), &patch).await?);
+        Ok(())
+    }
+
     /// Removes a finalizer from pods. Returns the uids of those that do not have it any more, and the first error.
     pub(crate) async fn release(
         &self,

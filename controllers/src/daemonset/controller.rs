@@ -14,6 +14,7 @@ use api_client::{Cached, Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetStatus};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -136,20 +137,23 @@ impl Controller {
         let spec = &set.spec;
         let sets: Api<DaemonSet> = Api::namespaced(self.client.clone(), &key.namespace);
         let revisions: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &key.namespace);
-        let Some(history) = self.history(&set, &sets, &revisions).await? else { return Ok(Next::Retry) };
+        let Some(mut history) = self.history(&set, &sets, &revisions).await? else { return Ok(Next::Retry) };
         let index = self.context.informers.pods.index();
         let candidates = index.claimable(&key.namespace, uid(&set.metadata));
         let api = Api::namespaced(self.client.clone(), &key.namespace);
         let pods = ownership::claim_all(set.as_ref(), &sets, Some(&spec.selector), candidates, &api).await?;
+        let duplicates = history.take_duplicates();
+        let hash = hash_of(&history.current.metadata).unwrap_or_default();
+        if is_current && self.merge_revisions(&key, &duplicates, hash, &pods, &revisions).await? {
+            return Ok(Next::After(STALE_RETRY));
+        }
         let mut nodes = Vec::new();
         for node in self.context.informers.nodes.index().list() {
             // Lets other tasks run: a template can have tens of thousands of tolerations and affinity terms.
             tokio::task::coop::consume_budget().await;
             nodes.push((fit(&set, &node), node));
         }
-        let hash = history.current.metadata.labels.as_ref().and_then(|labels| labels.get(HASH)).cloned();
-        let hash = hash.unwrap_or_default();
-        let observed = Observed { set: &set, nodes: &nodes, pods: &pods, hash: &hash, now: Timestamp::now() };
+        let observed = Observed { set: &set, nodes: &nodes, pods: &pods, hash, now: Timestamp::now() };
         queue_when_available(&self.queue, &key, &pods, spec.min_ready_seconds, observed.now);
         let mut outcome = Ok(None);
         if is_current {
@@ -157,8 +161,7 @@ impl Controller {
         }
         self.update_status(&set, &sets, plan::status(&observed, is_current)).await?;
         let ended = outcome?;
-        let in_use: HashSet<&str> =
-            pods.iter().filter_map(|pod| pod.metadata.labels.as_ref()?.get(HASH)).map(String::as_str).collect();
+        let in_use: HashSet<&str> = pods.iter().filter_map(|pod| hash_of(&pod.metadata)).collect();
         history::clean_up(&history, spec.revision_history_limit, &in_use, &revisions).await?;
         Ok(wait(retry.into_iter().chain(ended).min()))
     }
@@ -182,6 +185,30 @@ impl Controller {
         status.collision_count = Some(history::count_collision(set, collisions, &self.recorder)?);
         self.update_status(set, sets, status).await?;
         Ok(None)
+    }
+
+    /// Gives the current hash to the pods of duplicate revisions, and deletes these revisions. True if a pod was changed.
+    /// kube-controller-manager also relabels the pods of other templates, which are then never updated.
+    async fn merge_revisions(
+        &self,
+        key: &Key,
+        duplicates: &[Arc<ControllerRevision>],
+        hash: &str,
+        pods: &[Arc<Pod>],
+        api: &Api<ControllerRevision>,
+    ) -> Result<bool, kube::Error> {
+        let hashes: HashSet<&str> = duplicates.iter().filter_map(|one| hash_of(&one.metadata)).collect();
+        let mut has_changed = false;
+        for pod in pods {
+            if hash_of(&pod.metadata).is_some_and(|own| own != hash && hashes.contains(own)) {
+                self.pods.set_label(key, pod, HASH, hash).await?;
+                has_changed = true;
+            }
+        }
+        for revision in duplicates {
+            history::delete(revision, api).await?;
+        }
+        Ok(has_changed)
     }
 
     /// Creates and deletes pods. Returns the time until the next pod that has ended may be replaced.
@@ -240,6 +267,10 @@ impl Controller {
             Err(error) => Err(error),
         }
     }
+}
+
+fn hash_of(metadata: &ObjectMeta) -> Option<&str> {
+    metadata.labels.as_ref()?.get(HASH).map(String::as_str)
 }
 
 /// True if the change can affect where pods may run. Heartbeats cannot.

@@ -4,7 +4,7 @@ use super::plan::{self, Observed};
 use crate::testing;
 use api_client::testing::Server;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::DaemonSet;
+use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -257,4 +257,42 @@ async fn a_set_is_queued_for_the_time_when_the_pod_of_a_surge_becomes_available(
     controller.reconcile(api_client::Key::new("a", "agent")).await.unwrap();
     assert_eq!(server.get(path).unwrap()["status"]["numberAvailable"], 1);
     assert!(testing::has_delayed_key(&controller.queue).await);
+}
+
+#[tokio::test]
+async fn a_duplicate_revision_is_deleted_and_its_pods_keep_running() {
+    let (server, set) = (Server::default(), set(rolling(json!(3), json!(0))));
+    let context = testing::context(&server.client());
+    let (revisions, pods) = ("/apis/apps/v1/namespaces/a/controllerrevisions", "/api/v1/namespaces/a/pods");
+    for (number, name) in ["old", "duplicate", "current"].into_iter().enumerate() {
+        let owner = json!({"kind": "DaemonSet", "name": "agent", "uid": "u", "controller": true});
+        let labels = json!({"app": "agent", "controller-revision-hash": name});
+        let metadata =
+            json!({"name": name, "namespace": "a", "uid": name, "labels": labels, "ownerReferences": [owner]});
+        let store = |collection: &str, object: Value| {
+            let path = format!("{collection}/{name}");
+            server.put(&path, object);
+            server.get(&path).unwrap()
+        };
+        let template = if name == "old" { json!({}) } else { json!(set.spec.template) };
+        let revision = json!({"metadata": metadata, "revision": number, "data": {"spec": {"template": template}}});
+        let mut revision: ControllerRevision = testing::typed(store(revisions, revision));
+        api_client::Cached::trim(&mut revision);
+        context.informers.revisions.apply(revision);
+        let pod = json!({"metadata": metadata, "spec": {"nodeName": name, "containers": []}});
+        context.informers.pods.apply(testing::typed(store(pods, pod)));
+        context.informers.nodes.apply(Node::clone(&node(name, "")));
+    }
+    context.informers.daemon_sets.apply(set);
+    let controller = Controller::new(&context);
+    // The informers do not show the writes yet.
+    for _ in 0..2 {
+        controller.reconcile(api_client::Key::new("a", "agent")).await.unwrap();
+    }
+    let hashes = |collection: &str| -> Value {
+        let objects = ["old", "duplicate", "current"].map(|name| server.get(&format!("{collection}/{name}")));
+        objects.iter().flatten().map(|one| one["metadata"]["labels"]["controller-revision-hash"].clone()).collect()
+    };
+    assert_eq!(hashes(revisions), json!(["old", "current"]));
+    assert_eq!(hashes(pods), json!(["old", "current", "current"]));
 }
