@@ -4,12 +4,12 @@ mod args;
 mod registry;
 mod selection;
 
+pub(crate) use registry::Shared;
+
 use crate::extender::{self, Binder, Extender};
 use crate::framework::profile::Weighted;
 use crate::framework::{DEFAULT_PROFILE, ExtensionPoint, Profile};
-use crate::listers::Listers;
 use crate::queue::Backoff;
-use api_client::Poster;
 use api_client::leader::Fence;
 use api_machinery::codec::{self, Format};
 use args::{Args, PluginConfig};
@@ -95,10 +95,9 @@ impl Config {
         Self::read(text, connect).map(|config| config.map_err(ConfigError)).boxed()
     }
 
-    pub(crate) fn profiles(&self, poster: &Poster, fence: &Fence, listers: &Arc<Listers>) -> Vec<Profile> {
-        let shared = registry::Shared::new(poster, listers);
+    pub(crate) fn profiles(&self, shared: &Shared, fence: &Fence) -> Vec<Profile> {
         let profile = |config: &ProfileConfig| {
-            let plugins = registry::PLUGINS.iter().map(|entry| (entry.name, (entry.create)(&config.args, &shared)));
+            let plugins = registry::PLUGINS.iter().map(|entry| (entry.name, (entry.create)(&config.args, shared)));
             let plugins: BTreeMap<_, _> = plugins.collect();
             let mut profile = Profile::new(config.name, |point| {
                 let binders = self.extenders.iter().filter(|_| point == ExtensionPoint::Bind);

@@ -9,7 +9,7 @@ mod tests;
 
 use crate::algorithm::Algorithm;
 use crate::bind;
-use crate::config::Config;
+use crate::config::{Config, Shared};
 use crate::decide::{Decision, decide};
 use crate::extender::Extender;
 use crate::framework::{ClusterEvent, Cycle, DEFAULT_PROFILE, Failure, Profile};
@@ -35,6 +35,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 const SCHEDULING: TaskKind = TaskKind { name: "scheduler", on_error: OnError::ShutDown };
+const DEVICE_EXPIRY: TaskKind = TaskKind { name: "device-expiry", on_error: OnError::ShutDown };
 const BINDER: TaskKind = TaskKind { name: "binding", on_error: OnError::Log };
 /// Bindings and status updates in flight. Scheduling waits for a free slot beyond that.
 const WRITES_IN_FLIGHT_MAX: usize = 64;
@@ -61,7 +62,8 @@ async fn start_scheduler(
     supervisor: &Supervisor,
 ) {
     let listers = Arc::new(Listers::start(informers, supervisor).await);
-    let profiles = config.profiles(&poster, &fence, &listers);
+    let shared = Shared::new(&poster, &listers);
+    let profiles = config.profiles(&shared, &fence);
     let queue = SchedulingQueue::new(profiles.clone(), config.backoff);
     let scheduler = Arc::new(Scheduler {
         client: poster.client().clone(),
@@ -81,6 +83,13 @@ async fn start_scheduler(
     listers.on_event(&(Arc::new(move |event: &ClusterEvent| own.change(|state| state.handle_event(event))) as _));
     let own = Arc::clone(&scheduler);
     listers.pods.on_change(move |delta| own.pod_changed(delta));
+    let (own, token) = (Arc::clone(&scheduler), supervisor.token().clone());
+    supervisor.spawn(DEVICE_EXPIRY, async move {
+        while token.run_until_cancelled(shared.devices.next_expiry()).await.is_some() {
+            own.change(|state| state.handle_event(&ClusterEvent::Devices));
+        }
+        Ok::<(), Infallible>(())
+    });
     let token = supervisor.token().clone();
     supervisor.spawn(SCHEDULING, async move {
         tokio::select! {

@@ -142,7 +142,8 @@ impl Bench {
         let listers = Arc::new(Listers::detached());
         let no_server = tower::service_fn(|_: http::Request<Body>| async { Err::<http::Response<Body>, _>("offline") });
         let fence = Fence::open();
-        let profiles = config.profiles(&kube::Client::new(no_server, "a").into(), &fence, &listers);
+        let shared = crate::config::Shared::new(&kube::Client::new(no_server, "a").into(), &listers);
+        let profiles = config.profiles(&shared, &fence);
         let (snapshot, algorithm) = Default::default();
         Self { cache: cluster(nodes, pods), snapshot, algorithm, listers, profiles, fence, config }
     }

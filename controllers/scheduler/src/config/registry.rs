@@ -70,15 +70,15 @@ impl Entry {
 }
 
 /// State of the plugins of all profiles. Reservations are shared, so that two profiles do not assign the same thing.
-pub(super) struct Shared {
+pub(crate) struct Shared {
     poster: Poster,
     listers: Arc<Listers>,
     volumes: Arc<volume_binding::Shared>,
-    devices: Arc<dynamic_resources::Reservations>,
+    pub(crate) devices: Arc<dynamic_resources::Reservations>,
 }
 
 impl Shared {
-    pub(super) fn new(poster: &Poster, listers: &Arc<Listers>) -> Self {
+    pub(crate) fn new(poster: &Poster, listers: &Arc<Listers>) -> Self {
         let client = poster.client();
         let devices = Arc::new(dynamic_resources::Reservations::new(client.clone(), Arc::clone(listers)));
         let volumes = Arc::new(volume_binding::Shared::new(client.clone(), Arc::clone(listers)));

@@ -24,7 +24,7 @@ pub enum ClusterEvent {
     PodGone(Arc<PodInfo>),
     /// A claim has changed, or, without a key, another object that concerns volumes.
     Storage(Option<Key>),
-    /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule has changed.
+    /// A ResourceClaim, ResourceSlice, DeviceClass or DeviceTaintRule has changed, or an unconfirmed allocation has expired.
     Devices,
     /// A PodGroup was created, or has another spec, one more running member or one less waiting member.
     PodGroup(Key),

@@ -4,12 +4,13 @@ mod gangs;
 
 use crate::testing::{failure, node, object, pod};
 use crate::{Config, start};
+use api_client::devices::FINALIZER;
 use api_client::leader::Fence;
 use api_client::volumes::SELECTED_NODE;
 use api_client::{Informer, InformerFactory, Key};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::scheduling::v1beta1::PodGroup;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::client::Body;
@@ -34,8 +35,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster with one node that has 4 CPUs. Its API server accepts bindings, except those of the pods `forbidden` and `missing`,
-    /// and has no objects. Requests for a single ResourceClaim hang.
+    /// A cluster with one node that has 4 CPUs and one device. Its API server accepts bindings, except those of the pods `forbidden` and
+    /// `missing`, and has no objects. Requests for a single ResourceClaim hang, except for `late`, whose writes time out.
     async fn start() -> Self {
         Self::with(Config::default()).await
     }
@@ -49,7 +50,11 @@ impl Cluster {
                 let (head, body) = request.into_parts();
                 let (path, body) = (head.uri.path(), body.collect_bytes().await.unwrap());
                 log.lock().push(format!("{} {path} {}", head.method, String::from_utf8_lossy(&body)));
-                if path.contains("/resourceclaims/") {
+                if path.ends_with("/resourceclaims/late") {
+                    return Ok(http::Response::new(Body::from(serde_json::to_vec(&device_claim("late")).unwrap())));
+                } else if path.ends_with("/resourceclaims/late/status") {
+                    return Ok(failure(504, ""));
+                } else if path.contains("/resourceclaims/") {
                     std::future::pending::<()>().await;
                 }
                 if head.method == http::Method::GET && path.contains("/pods/s") {
@@ -72,6 +77,9 @@ impl Cluster {
         nodes.apply(Arc::unwrap_or_clone(node("n cpu=4")));
         let class = json!({"metadata": {"name": "c"}, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer"});
         informers.informer::<StorageClass>(&term).apply(object(class));
+        informers.informer::<DeviceClass>(&term).apply(object(json!({"metadata": {"name": "gpu"}})));
+        let slice = json!({"nodeName": "n", "pool": {"resourceSliceCount": 1}, "devices": [{"name": "only"}]});
+        informers.informer::<ResourceSlice>(&term).apply(object(json!({"metadata": {"name": "s"}, "spec": slice})));
         let (claims, volume_claims) = (informers.informer(&term), informers.informer(&term));
         Self {
             nodes,
@@ -118,6 +126,29 @@ fn near_web(namespace_labels: &Value) -> String {
     let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "web"}},
         "namespaceSelector": {"matchLabels": namespace_labels}});
     format!("spec={}", json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}))
+}
+
+fn device_claim(name: &str) -> ResourceClaim {
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}});
+    object(json!({"metadata": {"namespace": "a", "name": name, "finalizers": [FINALIZER]}, "spec": spec}))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_retried_when_an_unconfirmed_allocation_expires() {
+    let cluster = Cluster::start().await;
+    for name in ["late", "next"] {
+        cluster.claims.apply(device_claim(name));
+        cluster.add(&format!("{name} spec={}", json!({"resourceClaims": [{"name": "x", "resourceClaimName": name}]})));
+        cluster.settle().await;
+    }
+    let mut ended = Pod::clone(&pod(r#"late status={"phase":"Failed"}"#).pod);
+    ended.metadata.resource_version = Some("7".to_owned());
+    cluster.pods.apply(ended);
+    let mut is_allocated = Vec::new();
+    for _ in 0..5 {
+        is_allocated.push(cluster.settle().await.1.contains("/resourceclaims/next"));
+    }
+    assert!(matches!(is_allocated.iter().position(|one| *one), Some(3 | 4)), "{is_allocated:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -54,7 +54,7 @@ pub struct Reservations {
     planned: Mutex<HashMap<String, Vec<Planned>>>,
     /// New allocations, until the informer shows them.
     written: Mutex<Vec<Written>>,
-    /// Allocations whose write has an unknown outcome, each with the time of its last failed request.
+    /// Allocations whose write has an unknown outcome, each with the time of its last failed request. The oldest one first.
     unconfirmed: Mutex<Vec<(Unconfirmed, Instant)>>,
     writes: Semaphore,
 }
@@ -85,11 +85,20 @@ impl Reservations {
     /// The allocations that other claims can still get through a late write. Call this before the informer is read.
     pub(super) fn unconfirmed_except(&self, claim: &Key) -> Vec<Arc<AllocationResult>> {
         let (mut all, claims) = (self.unconfirmed.lock(), self.listers.resource_claims.index());
-        all.retain(|(one, failed)| {
-            failed.elapsed() < LATE_WRITE_MAX
-                && claims.get(&one.claim).is_some_and(|shown| version(&shown) <= one.version)
-        });
-        all.iter().filter(|(one, _)| one.claim != *claim).map(|(one, _)| Arc::clone(&one.allocation)).collect()
+        all.retain(|(one, _)| claims.get(&one.claim).is_some_and(|shown| version(&shown) <= one.version));
+        let others = all.iter().filter(|(one, failed)| one.claim != *claim && failed.elapsed() < LATE_WRITE_MAX);
+        others.map(|(one, _)| Arc::clone(&one.allocation)).collect()
+    }
+
+    /// Waits until an unconfirmed allocation has expired, and removes it. No informer reports that its devices are free.
+    pub(crate) async fn next_expiry(&self) {
+        loop {
+            let oldest = self.unconfirmed.lock().first().map_or_else(Instant::now, |(_, failed)| *failed);
+            tokio::time::sleep_until(oldest + LATE_WRITE_MAX).await;
+            if self.unconfirmed.lock().extract_if(.., |(_, failed)| failed.elapsed() >= LATE_WRITE_MAX).count() > 0 {
+                return;
+            }
+        }
     }
 
     pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Chosen>) {
@@ -187,7 +196,7 @@ impl Reservations {
             let allocation = Arc::new(AllocationResult { devices, ..AllocationResult::default() });
             let new = Unconfirmed { claim: Key::of(claim), version: version(claim), allocation };
             let mut all = self.unconfirmed.lock();
-            all.retain(|(one, failed)| *one != new && failed.elapsed() < LATE_WRITE_MAX);
+            all.retain(|(one, _)| *one != new);
             all.push((new, Instant::now()));
         }
         outcome
