@@ -28,6 +28,8 @@ pub struct Algorithm {
 pub struct Filtered {
     pub feasible: Vec<usize>,
     pub rejected: Unschedulable,
+    /// The first rejection that is an error.
+    pub error: Option<PluginRejection>,
 }
 
 impl Algorithm {
@@ -35,7 +37,7 @@ impl Algorithm {
     pub fn filter(&mut self, cycle: &mut Cycle, preferred: Option<usize>) -> Filtered {
         let nodes = cycle.snapshot.nodes().len();
         let mut found =
-            Filtered { feasible: Vec::new(), rejected: Unschedulable { nodes, ..Unschedulable::default() } };
+            Filtered { rejected: Unschedulable { nodes, ..Unschedulable::default() }, ..Filtered::default() };
         if nodes == 0 {
             return found;
         }
@@ -56,7 +58,11 @@ impl Algorithm {
         } else {
             self.search(cycle, &mut found);
         }
-        point.end(if found.feasible.is_empty() { "Unschedulable" } else { "Success" });
+        point.end(match found.error {
+            Some(_) => "Error",
+            None if found.feasible.is_empty() => "Unschedulable",
+            None => "Success",
+        });
         found
     }
 
@@ -126,7 +132,7 @@ impl Algorithm {
                 found.record(position, cycle.filter(&mut node).err().as_ref());
             }
             self.next_start = position + 1;
-            if found.feasible.len() == wanted {
+            if found.feasible.len() == wanted || found.error.is_some() {
                 break;
             }
         }
@@ -137,7 +143,9 @@ impl Filtered {
     pub fn record(&mut self, position: usize, rejection: Option<&PluginRejection>) {
         let Some(rejection) = rejection else { return self.feasible.push(position) };
         self.rejected.count(rejection, 1);
-        if !rejection.1.is_final {
+        if rejection.1.is_error {
+            self.error.get_or_insert_with(|| rejection.clone());
+        } else if !rejection.1.is_final {
             self.rejected.resolvable.push(position);
         }
     }

@@ -13,7 +13,7 @@ pub(crate) enum Decision {
 /// Decides about a pod. The extenders receive `whole`, the pod with the fields that informers drop.
 ///
 /// # Errors
-/// An extender that is not ignorable failed.
+/// A filter failed, or an extender that is not ignorable.
 pub(crate) async fn decide(
     algorithm: &mut Algorithm,
     mut cycle: Cycle<'_>,
@@ -23,6 +23,9 @@ pub(crate) async fn decide(
     let (snapshot, mut preferred) = (cycle.snapshot, cycle.nominated);
     let mut found = loop {
         let mut found = algorithm.filter(&mut cycle, preferred);
+        if let Some((plugin, error)) = &found.error {
+            return Err(format!("running {plugin:?} filter plugin: {}", error.reasons.join(", ")));
+        }
         let has_skipped_nodes = preferred.take().is_some_and(|position| found.feasible == [position]);
         for extender in extenders {
             extender.filter(whole, snapshot, &mut found).await?;

@@ -14,17 +14,23 @@ pub struct Rejection {
     pub reasons: SmallVec<[Cow<'static, str>; 1]>,
     /// True if removing pods from the node cannot help (kube-scheduler: `UnschedulableAndUnresolvable`).
     pub is_final: bool,
+    /// True if this result of `Filter` ends the attempt, even if other nodes fit (kube-scheduler: `Error`).
+    pub is_error: bool,
 }
 
 impl Rejection {
     /// A rejection that the removal of other pods could resolve.
     pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: false }
+        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: false, is_error: false }
     }
 
     /// A rejection that the removal of other pods cannot resolve.
     pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: true }
+        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: true, is_error: false }
+    }
+
+    pub fn error(message: String) -> Self {
+        Self { is_error: true, ..Self::unresolvable(message) }
     }
 }
 

@@ -219,6 +219,5 @@ impl DynamicResources {
         let (index, name) = (self.0.listers.resource_slices.index(), node.metadata.name.as_deref().unwrap_or_default());
         let slices = [index.on_node(name), index.on_node("")].concat();
         search::solve(state, &inventory::of_node(&slices, node, &state.usage), name, goal)
-            .map_err(Rejection::unresolvable)
     }
 }

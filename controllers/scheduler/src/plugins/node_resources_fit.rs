@@ -39,7 +39,7 @@ impl Plugin for NodeResourcesFit {
     }
 
     fn filter(&self, _: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        let mut rejection = Rejection { reasons: SmallVec::new(), is_final: false };
+        let mut rejection = Rejection { reasons: SmallVec::new(), is_final: false, is_error: false };
         if node.pod_count() >= node.info.pods_max {
             rejection.reasons.push("Too many pods".into());
         }

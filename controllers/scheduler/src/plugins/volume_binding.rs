@@ -138,7 +138,7 @@ impl Plugin for VolumeBinding {
             Ok(_) => return Ok(()),
             Err(reasons) => reasons.into_iter().map(Into::into).collect(),
         };
-        Err(Rejection { reasons, is_final: true })
+        Err(Rejection { reasons, is_final: true, is_error: false })
     }
 
     fn pre_score(&self, state: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {

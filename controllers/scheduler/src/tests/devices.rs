@@ -195,3 +195,24 @@ async fn changes_of_claims_do_not_retry_a_pod_before_its_status_names_its_claim(
         assert_eq!(queue.lengths(), lengths, "{text}");
     }
 }
+
+#[test]
+fn an_error_of_a_selector_ends_the_attempt_if_the_search_reaches_the_device() {
+    let (good, bad) = (&devices(&[1])[0], &json!({"name": "bare"}));
+    let error =
+        r#"running "DynamicResources" filter plugin: claim a/first: selector #0: CEL runtime error: no such key: bus"#;
+    let selecting = |mut fields: Value| {
+        fields["selectors"] = select("device.attributes['d.io'].bus == 1")["selectors"].take();
+        request("r", fields)
+    };
+    for (on_a, requests, expected) in [
+        (json!([bad, good]), json!([selecting(json!({}))]), error),
+        (json!([good, bad]), json!([selecting(json!({}))]), "a"),
+        (json!([bad, good]), json!([request("any", json!({})), selecting(json!({}))]), "a"),
+        (json!([good, bad]), json!([selecting(json!({"allocationMode": "All"}))]), error),
+        (json!([bad]), json!([selecting(json!({"count": 2}))]), error),
+    ] {
+        let mut bench = bench([on_a.clone(), devices(&[1, 1])], &json!({"requests": requests}));
+        assert_eq!(bench.schedule(POD), expected, "{on_a} {requests}");
+    }
+}

@@ -20,6 +20,7 @@ pub(super) struct Request {
     /// `REQUEST` or `REQUEST/SUBREQUEST`.
     pub(super) name: String,
     pub(super) class: Arc<DeviceClass>,
+    /// Those of the class first.
     pub(super) selectors: Vec<Selector>,
     /// `None` for all matching devices.
     pub(super) count: Option<usize>,

@@ -3,13 +3,16 @@
 use super::State;
 use super::inventory::{CounterId, Inventory, Offer};
 use super::request::Request;
+use crate::framework::Rejection;
+use api_client::Key;
 use api_client::devices::{rule_selects, tolerates};
 use api_client::selector::NODE_NAME;
-use api_machinery::cel::{Budget, REQUEST_COST_MAX};
+use api_machinery::cel::{Budget, EvalError, REQUEST_COST_MAX};
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceClaim, DeviceRequestAllocationResult,
 };
+use kube::ResourceExt;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,6 +24,7 @@ const POD_DEVICES_MAX: usize = 256;
 /// Comparisons of devices for one node, and for all nodes of a cycle. The search can take exponential time, while other pods wait.
 const NODE_STEPS_MAX: usize = 500_000;
 const CYCLE_STEPS_MAX: usize = 5_000_000;
+const TIMED_OUT: &str = "timed out trying to allocate devices";
 
 /// The work that the searches of one cycle have done.
 #[derive(Debug)]
@@ -49,24 +53,30 @@ pub(super) struct Solution {
     pub(super) rank: i64,
 }
 
-/// The error is the reason against the node.
-pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal) -> Result<Solution, String> {
+pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal) -> Result<Solution, Rejection> {
     let counters = inventory.counters.clone();
     let mut search =
         Search { state, inventory, counters, candidates: HashMap::new(), chosen: Vec::new(), rank: 0, steps: 0 };
     if !search.satisfy(0)? {
-        return Err("cannot allocate all claims".to_owned());
+        return Err(Rejection::unresolvable("cannot allocate all claims"));
     }
     let claims = if goal == Goal::Allocations { state.pending.len() } else { 0 };
     Ok(Solution { allocations: (0..claims).map(|claim| search.allocation(claim, node)).collect(), rank: search.rank })
+}
+
+/// An available device that no selector of a request excludes.
+struct Candidate<'a> {
+    offer: &'a Offer<'a>,
+    /// True if a selector has an error. As in kube-scheduler, that matters only if the search reaches the device.
+    has_error: bool,
 }
 
 struct Search<'a> {
     state: &'a State,
     inventory: &'a Inventory<'a>,
     counters: HashMap<CounterId<'a>, i128>,
-    /// Matching and available devices by position of request and alternative.
-    candidates: HashMap<(usize, usize), Rc<[&'a Offer<'a>]>>,
+    /// Candidates by position of request and alternative.
+    candidates: HashMap<(usize, usize), Rc<[Candidate<'a>]>>,
     chosen: Vec<(&'a Request, &'a Offer<'a>)>,
     rank: i64,
     steps: usize,
@@ -74,7 +84,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     /// Chooses devices for the requests from this position on. After false, the choices are as before.
-    fn satisfy(&mut self, position: usize) -> Result<bool, String> {
+    fn satisfy(&mut self, position: usize) -> Result<bool, Rejection> {
         let Some(alternatives) = self.state.requests.get(position) else { return Ok(true) };
         for (rank, request) in alternatives.iter().enumerate() {
             let candidates = match self.candidates.get(&(position, rank)) {
@@ -98,14 +108,22 @@ impl<'a> Search<'a> {
         &mut self,
         position: usize,
         request: &'a Request,
-        candidates: &[&'a Offer<'a>],
+        candidates: &[Candidate<'a>],
         count: usize,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Rejection> {
         if count == 0 {
             return self.satisfy(position + 1);
         }
-        for (index, offer) in candidates.iter().enumerate().take((candidates.len() + 1).saturating_sub(count)) {
-            if !self.fits(request, offer)? {
+        for (index, &Candidate { offer, has_error }) in candidates.iter().enumerate() {
+            if has_error {
+                self.charge(self.chosen.len())?;
+                if !self.is_chosen(request, offer) {
+                    // Repeats the error, whose message can be too long to keep for each device.
+                    self.matches(request, offer)?;
+                }
+                continue;
+            }
+            if index + count > candidates.len() || !self.fits(request, offer)? {
                 continue;
             }
             self.chosen.push((request, offer));
@@ -119,30 +137,51 @@ impl<'a> Search<'a> {
     }
 
     /// A request for all matching devices has no candidates if one of them is unavailable or unknown.
-    fn find_candidates(&mut self, request: &Request) -> Result<Vec<&'a Offer<'a>>, String> {
+    fn find_candidates(&mut self, request: &Request) -> Result<Vec<Candidate<'a>>, Rejection> {
         let (mut candidates, needs_all) = (Vec::new(), request.count.is_none());
         for offer in &self.inventory.offers {
             self.charge(1 + self.state.rules.len())?;
             let is_available = self.is_available(request, offer);
-            if (is_available || needs_all) && self.matches(request, offer)? {
-                if needs_all && (!is_available || self.inventory.is_incomplete) {
-                    return Ok(Vec::new());
-                }
-                candidates.push(offer);
+            if !is_available && !needs_all {
+                continue;
+            }
+            match self.matches(request, offer) {
+                Ok(false) => {}
+                Ok(true) if needs_all && (!is_available || self.inventory.is_incomplete) => return Ok(Vec::new()),
+                Err(rejection) if needs_all || !rejection.is_error => return Err(rejection),
+                outcome => candidates.push(Candidate { offer, has_error: outcome.is_err() }),
             }
         }
         Ok(candidates)
     }
 
-    fn matches(&mut self, request: &Request, offer: &Offer) -> Result<bool, String> {
-        for selector in &request.selectors {
+    fn matches(&mut self, request: &Request, offer: &Offer) -> Result<bool, Rejection> {
+        for (position, selector) in request.selectors.iter().enumerate() {
             self.charge(selector.steps())?;
-            let matches = selector.matches(offer, &self.state.limits.cel);
-            if !matches.map_err(|error| format!("request {}: CEL runtime error: {error}", request.name))? {
-                return Ok(false);
+            match selector.matches(offer, &self.state.limits.cel) {
+                Ok(true) => {}
+                Ok(false) => return Ok(false),
+                // The budget is that of the cycle. The nodes that were found so far remain feasible.
+                Err(EvalError::Budget) => return Err(Rejection::unresolvable(TIMED_OUT)),
+                Err(error) => return Err(self.selector_error(request, position, &error)),
             }
         }
         Ok(true)
+    }
+
+    fn selector_error(&self, request: &Request, position: usize, error: &EvalError) -> Rejection {
+        let of_class = request.class.spec.iter().flat_map(|spec| &spec.selectors).flatten().count();
+        let source = match position.checked_sub(of_class) {
+            None => format!("class {}: selector #{position}", request.class.name_any()),
+            Some(own) => format!("claim {}: selector #{own}", Key::of(self.state.pending[request.claim].as_ref())),
+        };
+        Rejection::error(format!("{source}: CEL runtime error: {error}"))
+    }
+
+    /// True if the device was chosen for a request that cannot share it with this one.
+    fn is_chosen(&self, request: &Request, offer: &Offer) -> bool {
+        let excludes = |other: &Request| other.claim == request.claim || !other.is_admin && !request.is_admin;
+        self.chosen.iter().any(|(other, taken)| std::ptr::eq(taken.device, offer.device) && excludes(other))
     }
 
     fn is_available(&self, request: &Request, offer: &Offer) -> bool {
@@ -156,11 +195,10 @@ impl<'a> Search<'a> {
     }
 
     /// True if the device is not chosen yet, and meets the constraints of the claim together with the chosen ones.
-    fn fits(&mut self, request: &Request, offer: &Offer) -> Result<bool, String> {
+    fn fits(&mut self, request: &Request, offer: &Offer) -> Result<bool, Rejection> {
         let constraints = self.spec(request.claim).and_then(|spec| spec.constraints.as_deref()).unwrap_or_default();
         self.charge((1 + self.chosen.len()) * (1 + constraints.len()))?;
-        let excludes = |other: &Request| other.claim == request.claim || !other.is_admin && !request.is_admin;
-        if self.chosen.iter().any(|(other, taken)| std::ptr::eq(taken.device, offer.device) && excludes(other)) {
+        if self.is_chosen(request, offer) {
             return Ok(false);
         }
         Ok(constraints.iter().filter(|one| request.is_among(one.requests.as_deref())).all(|constraint| {
@@ -186,11 +224,11 @@ impl<'a> Search<'a> {
         suffices
     }
 
-    fn charge(&mut self, steps: usize) -> Result<(), &'static str> {
+    fn charge(&mut self, steps: usize) -> Result<(), Rejection> {
         self.steps += steps;
         if self.state.limits.steps.fetch_add(steps, Ordering::Relaxed) > CYCLE_STEPS_MAX || self.steps > NODE_STEPS_MAX
         {
-            return Err("timed out trying to allocate devices");
+            return Err(Rejection::unresolvable(TIMED_OUT));
         }
         Ok(())
     }
