@@ -216,3 +216,33 @@ fn an_error_of_a_selector_ends_the_attempt_if_the_search_reaches_the_device() {
         assert_eq!(bench.schedule(POD), expected, "{on_a} {requests}");
     }
 }
+
+/// Replaces the slice of a node.
+fn publish(bench: &Bench, node: &str, pool: &Value, devices: &Value) {
+    let spec = json!({"driver": "d.io", "nodeName": node, "pool": pool, "devices": devices});
+    let metadata = json!({"name": node, "resourceVersion": pool["generation"].to_string()});
+    bench.listers.resource_slices.apply(object(json!({"metadata": metadata, "spec": spec})));
+}
+
+#[test]
+fn a_pool_can_have_slices_on_several_nodes() {
+    let mut bench = bench([devices(&[]), devices(&[])], &json!({"requests": [request("r", json!({}))]}));
+    for (node, generation, feasible) in [("a", 1, ""), ("b", 1, "a b"), ("b", 2, ""), ("a", 2, "a b")] {
+        let pool = json!({"name": "rack", "generation": generation, "resourceSliceCount": 2});
+        publish(&bench, node, &pool, &json!([{"name": node}]));
+        assert_eq!(bench.feasible(POD), feasible, "{node} {generation}");
+    }
+}
+
+#[test]
+fn an_invalid_pool_is_reported_and_not_used() {
+    let part = |set: &str, counter: &str| json!({"name": "part", "consumesCounters": [{"counterSet": set, "counters": {counter: {"value": "1"}}}]});
+    for second in [json!({"name": "first"}), part("unknown", "cores"), part("card", "unknown")] {
+        let on_a = json!([{"name": "first"}, second]);
+        let message = bench([on_a, devices(&[])], &json!({"requests": [request("r", json!({}))]})).schedule(POD);
+        assert!(
+            message.contains("1 cannot allocate all claims, 1 invalid resource pools were encountered"),
+            "{message}"
+        );
+    }
+}

@@ -17,19 +17,34 @@ pub(super) type CounterId<'a> = [&'a str; 4];
 #[derive(Debug, Default)]
 pub(super) struct Usage(HashSet<[String; 3]>);
 
+/// The slices of all nodes, by driver and pool.
+#[derive(Debug)]
+pub(super) struct Pools(HashMap<[String; 2], Vec<Arc<ResourceSlice>>>);
+
 #[derive(Default)]
 pub(super) struct Inventory<'a> {
     pub(super) offers: Vec<Offer<'a>>,
     /// Amounts that the devices in use have left, in thousandths.
     pub(super) counters: HashMap<CounterId<'a>, i128>,
-    /// True if a pool was left out, because its driver is updating it or it has a device twice.
+    /// True if a pool was left out, because its driver is updating it or it is invalid.
     pub(super) is_incomplete: bool,
+    pub(super) has_invalid_pool: bool,
 }
 
 pub(super) struct Offer<'a> {
     pub(super) slice: &'a ResourceSliceSpec,
     pub(super) device: &'a Device,
     pub(super) is_used: bool,
+}
+
+impl Pools {
+    pub(super) fn of(slices: Vec<Arc<ResourceSlice>>) -> Self {
+        let mut pools: HashMap<_, Vec<_>> = HashMap::new();
+        for slice in slices {
+            pools.entry([slice.spec.driver.clone(), slice.spec.pool.name.clone()]).or_default().push(slice);
+        }
+        Self(pools)
+    }
 }
 
 impl Usage {
@@ -39,23 +54,35 @@ impl Usage {
     }
 }
 
-pub(super) fn of_node<'a>(slices: &'a [Arc<ResourceSlice>], node: &Node, usage: &Usage) -> Inventory<'a> {
-    let mut pools: BTreeMap<(&str, &str), Vec<&ResourceSliceSpec>> = BTreeMap::new();
-    slices
-        .iter()
-        .for_each(|slice| pools.entry((&slice.spec.driver, &slice.spec.pool.name)).or_default().push(&slice.spec));
+/// `slices` are those that are not local to other nodes. `all` is called only if they lack a part of a pool.
+pub(super) fn of_node<'a>(
+    slices: &'a [Arc<ResourceSlice>],
+    all: impl Fn() -> &'a Pools,
+    node: &Node,
+    usage: &Usage,
+) -> Inventory<'a> {
+    let mut pools: BTreeMap<(&str, &str), Vec<&Arc<ResourceSlice>>> = BTreeMap::new();
+    for slice in slices {
+        pools.entry((&slice.spec.driver, &slice.spec.pool.name)).or_default().push(slice);
+    }
     let mut inventory = Inventory::default();
-    for ((driver, pool), mut slices) in pools {
-        let newest = slices.iter().map(|slice| slice.pool.generation).max();
-        slices.retain(|slice| Some(slice.pool.generation) == newest);
+    for ((driver, pool), slices) in pools {
+        let mut slices = newest(slices);
+        if !is_complete(&slices)
+            && let Some(whole) = all().0.get(&[driver, pool].map(str::to_owned))
+        {
+            slices = newest(whole.iter().collect());
+        }
         let is_used = |device: &Device| usage.0.contains(&[driver, pool, &device.name].map(str::to_owned));
         let devices =
             slices.iter().flat_map(|&slice| slice.devices.iter().flatten().map(move |device| (slice, device)));
         let offers: Vec<Offer> =
             devices.map(|(slice, device)| Offer { slice, device, is_used: is_used(device) }).collect();
-        let names: HashSet<&String> = offers.iter().map(|offer| &offer.device.name).collect();
-        if names.len() < offers.len() || slices[0].pool.resource_slice_count != slices.len() as i64 {
-            inventory.is_incomplete |= offers.iter().any(|offer| offer.reaches(node));
+        if !is_complete(&slices) || !is_valid(&slices, &offers) {
+            if offers.iter().any(|offer| offer.reaches(node)) {
+                inventory.is_incomplete = true;
+                inventory.has_invalid_pool |= is_complete(&slices);
+            }
             continue;
         }
         for set in slices.iter().flat_map(|slice| slice.shared_counters.iter().flatten()) {
@@ -105,6 +132,27 @@ impl<'a> Offer<'a> {
 
 pub(super) fn selects_node(selector: &NodeSelector, node: &Node) -> bool {
     selector.node_selector_terms.iter().any(|term| matches_term(term, node))
+}
+
+/// The slices of the newest generation of a pool. They are ordered by name, with which a driver can prefer devices.
+fn newest(mut slices: Vec<&Arc<ResourceSlice>>) -> Vec<&ResourceSliceSpec> {
+    slices.sort_by(|left, right| left.metadata.name.cmp(&right.metadata.name));
+    let generation = slices.iter().map(|slice| slice.spec.pool.generation).max();
+    slices.into_iter().map(|slice| &slice.spec).filter(|slice| Some(slice.pool.generation) == generation).collect()
+}
+
+fn is_complete(slices: &[&ResourceSliceSpec]) -> bool {
+    slices[0].pool.resource_slice_count == slices.len() as i64
+}
+
+/// True if the devices and counter sets of a pool have unique names, and all consumed counters exist.
+fn is_valid(slices: &[&ResourceSliceSpec], offers: &[Offer]) -> bool {
+    let (mut devices, mut sets) = (HashSet::new(), HashMap::new());
+    let mut shared = slices.iter().flat_map(|slice| slice.shared_counters.iter().flatten());
+    let mut consumed = offers.iter().flat_map(Offer::consumption);
+    offers.iter().all(|offer| devices.insert(&offer.device.name))
+        && shared.all(|set| sets.insert(set.name.as_str(), &set.counters).is_none())
+        && consumed.all(|([.., set, name], _)| sets.get(set).is_some_and(|counters| counters.contains_key(name)))
 }
 
 fn amount(counter: &Counter) -> i128 {

@@ -58,7 +58,12 @@ pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal
     let mut search =
         Search { state, inventory, counters, candidates: HashMap::new(), chosen: Vec::new(), rank: 0, steps: 0 };
     if !search.satisfy(0)? {
-        return Err(Rejection::unresolvable("cannot allocate all claims"));
+        let reason = if inventory.has_invalid_pool {
+            "invalid resource pools were encountered"
+        } else {
+            "cannot allocate all claims"
+        };
+        return Err(Rejection::unresolvable(reason));
     }
     let claims = if goal == Goal::Allocations { state.pending.len() } else { 0 };
     Ok(Solution { allocations: (0..claims).map(|claim| search.allocation(claim, node)).collect(), rank: search.rank })
