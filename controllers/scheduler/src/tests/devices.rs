@@ -246,3 +246,11 @@ fn an_invalid_pool_is_reported_and_not_used() {
         );
     }
 }
+
+#[test]
+fn an_alternative_is_skipped_if_later_requests_would_exceed_the_limit_of_the_claim() {
+    let alternatives =
+        [31, 8].map(|count| json!({"name": count.to_string(), "deviceClassName": "gpu", "count": count}));
+    let claim = json!({"requests": [{"name": "r", "firstAvailable": alternatives}, request("s", json!({"count": 2}))]});
+    assert_eq!(bench([devices(&[1; 64]), devices(&[])], &claim).schedule(POD), "a");
+}

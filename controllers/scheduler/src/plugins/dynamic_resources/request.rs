@@ -24,6 +24,8 @@ pub(super) struct Request {
     pub(super) selectors: Vec<Selector>,
     /// `None` for all matching devices.
     pub(super) count: Option<usize>,
+    /// Minimum number of devices for the later requests of the claim.
+    pub(super) later_count: usize,
     /// True if the devices are only administered, and stay available to others.
     pub(super) is_admin: bool,
     pub(super) tolerations: Option<Vec<DeviceToleration>>,
@@ -37,6 +39,7 @@ pub(super) fn read(
     compiler: &mut Compiler,
     requests: &mut Vec<Vec<Request>>,
 ) -> Result<(), String> {
+    let first = requests.len();
     for request in
         claim.spec.iter().flat_map(|spec| &spec.devices).flat_map(|devices| devices.requests.iter().flatten())
     {
@@ -53,6 +56,12 @@ pub(super) fn read(
             Request::new(position, &name, exact, classes, compiler).map_err(|error| format!("request {name}: {error}"))
         });
         requests.push(all.collect::<Result<_, _>>()?);
+    }
+    let mut later_count = 0;
+    for alternatives in requests[first..].iter_mut().rev() {
+        alternatives.iter_mut().for_each(|one| one.later_count = later_count);
+        let least = alternatives.iter().map(|one| one.count.unwrap_or(1)).min();
+        later_count = least.unwrap_or(0).saturating_add(later_count);
     }
     Ok(())
 }
@@ -87,7 +96,7 @@ impl Request {
         let count = usize::try_from(exact.count.unwrap_or(1)).unwrap_or(usize::MAX);
         let count = (exact.allocation_mode.as_deref() != Some("All")).then_some(count);
         let (is_admin, tolerations) = (exact.admin_access == Some(true), exact.tolerations);
-        Ok(Self { claim, name: name.to_owned(), class, selectors, count, is_admin, tolerations })
+        Ok(Self { claim, name: name.to_owned(), class, selectors, count, later_count: 0, is_admin, tolerations })
     }
 }
 

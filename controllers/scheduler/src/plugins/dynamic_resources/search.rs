@@ -100,7 +100,9 @@ impl<'a> Search<'a> {
             let count = request.count.unwrap_or(candidates.len().max(1));
             let count_max =
                 (CLAIM_DEVICES_MAX - self.of_claim(request.claim).count()).min(POD_DEVICES_MAX - self.chosen.len());
-            if count <= count_max && self.choose(position, request, &candidates, count)? {
+            if count.saturating_add(request.later_count) <= count_max
+                && self.choose(position, request, &candidates, count)?
+            {
                 self.rank += rank as i64;
                 return Ok(true);
             }
