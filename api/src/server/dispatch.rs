@@ -314,9 +314,10 @@ impl App {
         limit: Option<Duration>,
         mut request: BoxedRequest,
     ) -> Result<Response<Body>, Rejected> {
+        let is_forwarded = self.handlers.extension(cx).is_some();
         // Extensions also get the body of a read.
         if let Some(limit) = limit
-            && self.handlers.extension(cx).is_some()
+            && is_forwarded
         {
             let body = std::mem::take(request.body_mut());
             let Ok(buffered) = Box::pin(tokio::time::timeout(limit, body_limit::buffer(body))).await else {
@@ -325,6 +326,11 @@ impl App {
             *request.body_mut() = buffered;
         }
         let mut slot = claim.enter(limit).await?;
+        // As in kube-apiserver, a forwarded watch frees its seats now. It has no deadline, and its client can delay the extension's
+        // response with an incomplete body.
+        if is_forwarded {
+            slot.begin_stream();
+        }
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
         let response = contain::read(left, pin!(self.authorized(cx, request))).await;
         slot.begin_stream();

@@ -204,3 +204,27 @@ async fn a_read_of_an_extension_takes_no_seat_while_its_body_is_incomplete() {
     let seated = admin.get("/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1").await.text;
     assert!(seated.contains("dump_requests") && !seated.contains("/apis/g.io/v1"), "{seated}");
 }
+
+/// A server in Go sends no response over HTTP/1.1 while the body of the request is incomplete, so any client can cause this wait.
+#[tokio::test]
+async fn a_watch_of_an_extension_keeps_no_seat_while_it_waits_for_the_response() {
+    let (server, _) = start().await;
+    server.handle.replace_front_proxy(front_proxy(&server.ca)).unwrap();
+    let (arrived, mut arrivals) = tokio::sync::mpsc::channel(1);
+    let port = backend::start(&server.ca.server(), &server.ca, move |request| {
+        if !request.contains("watch=1") {
+            return extension(request);
+        }
+        arrived.try_send(()).unwrap();
+        String::new()
+    })
+    .await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    add_service(admin, "v1.g.io").await;
+    let mut sender = slow::connect(&server, Some(&server.admin), 65_535).await;
+    let _waiting = sender.send_request(slow::request(Method::GET, "/apis/g.io/v1/things?watch=1", slow::unfinished()));
+    arrivals.recv().await.unwrap();
+    let seated = admin.get("/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1").await.text;
+    assert!(seated.contains("dump_requests") && !seated.contains("/apis/g.io/v1"), "{seated}");
+}
