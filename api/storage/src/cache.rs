@@ -20,6 +20,7 @@ pub(crate) mod snapshots;
 pub(crate) mod topics;
 pub(crate) mod window;
 
+use crate::confirm::Confirmer;
 use crate::encryption::{Encryption, Reader};
 use crate::error::StorageError;
 use crate::metrics::CacheMetrics;
@@ -189,6 +190,21 @@ impl Cache {
                     current => StorageError::TooLargeResourceVersion { requested: revision, current },
                 });
             }
+        }
+    }
+
+    /// As [`Self::wait_for`], for a revision that a client has named. Unlike in kube-apiserver, the wait ends if the store does not have
+    /// that revision either. Otherwise any reader could occupy seats for [`FRESHNESS_WAIT`] with each request.
+    pub(crate) async fn wait_for_requested(&self, requested: i64, confirmer: &Confirmer) -> Result<(), StorageError> {
+        if self.revision() >= requested {
+            return Ok(());
+        }
+        // Boxed, because it would enlarge the future of every read.
+        let older = Box::pin(async { confirmer.current_revision().await.ok().filter(|current| *current < requested) });
+        tokio::select! {
+            biased;
+            waited = self.wait_for(requested) => waited,
+            Some(current) = older => Err(StorageError::TooLargeResourceVersion { requested, current }),
         }
     }
 

@@ -36,7 +36,7 @@ pub enum StorageError {
         key: String,
         attempts: u32,
     },
-    /// The requested revision was not reached within the time limit.
+    /// The requested revision does not exist yet, or the cache did not reach it within the time limit.
     #[error("Too large resource version: {requested}, current: {current}")]
     TooLargeResourceVersion { requested: i64, current: i64 },
     /// A list or get at a compacted revision.

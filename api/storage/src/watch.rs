@@ -347,7 +347,10 @@ impl Source {
             // Without reliable progress marks a fresh state cannot be awaited. Use the cached one, as kube-apiserver does.
             WatchStart::Unset if !self.hub.progress.is_trusted(&*self.hub.store).await? => 0,
             WatchStart::Unset => self.hub.confirmer.current_revision().await?,
-            WatchStart::From(revision) if with_state => revision,
+            WatchStart::From(revision) if with_state => {
+                cache.wait_for_requested(revision, &self.hub.confirmer).await?;
+                revision
+            }
             WatchStart::From(revision) => return Ok(self.resume(cache, revision)),
             WatchStart::Any => 0,
         };

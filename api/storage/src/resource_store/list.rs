@@ -127,7 +127,8 @@ impl ResourceStore {
         }
         match query.revision {
             ListRevision::Any => {}
-            ListRevision::NotOlderThan(revision) => match cache.wait_for(revision).await {
+            ListRevision::NotOlderThan(revision) => match cache.wait_for_requested(revision, &self.hub.confirmer).await
+            {
                 Err(StorageError::Initializing) => return Ok(None),
                 waited => waited?,
             },

@@ -25,7 +25,7 @@ impl ResourceStore {
         }
         if let Some(cache) = self.running_cache() {
             let waited = match revision {
-                ReadRevision::NotOlderThan(revision) => cache.wait_for(revision).await,
+                ReadRevision::NotOlderThan(revision) => cache.wait_for_requested(revision, &self.hub.confirmer).await,
                 _ => Ok(()),
             };
             match (waited, cache.get(&key)) {
