@@ -48,7 +48,7 @@ pub enum Mode {
 pub enum Rejection {
     /// No seat is free, and the level has no queues.
     ConcurrencyLimit,
-    /// No seat is free, and the queue is full.
+    /// The queue is full.
     QueueFull,
     /// The request has waited too long.
     TimeOut,
@@ -150,7 +150,7 @@ impl<T> QueueSet<T> {
             Mode::Reject => return Err(self.reject(Rejection::ConcurrencyLimit)),
             Mode::Queue { queues, hand, length_max } => {
                 let queue = self.choose(hash, queues, hand);
-                if self.seats >= self.seats_max && self.queue_length(queue) >= length_max {
+                if self.is_busy() && self.queue_length(queue) >= length_max {
                     return Err(self.reject(Rejection::QueueFull));
                 }
                 Some(queue)
@@ -160,7 +160,7 @@ impl<T> QueueSet<T> {
         let request =
             Request { queue, work, arrived: now, started: None, info, arrival, has_responded: false, end: None };
         let key = self.requests.insert(request);
-        let runs_at_once = self.waiting == 0 && self.seats < self.seats_max && self.has_seats(work.width());
+        let runs_at_once = !self.is_busy() && self.has_seats(work.width());
         match queue {
             Some(queue) if !runs_at_once => {
                 self.change_queue(queue, |queue| queue.push(key, arrival, work.seat_seconds(RESPONSE_TIME)));
@@ -232,7 +232,7 @@ impl<T> QueueSet<T> {
         self.advance(now);
         match self.mode {
             Mode::Reject if !self.has_seats(1) => Err(self.reject(Rejection::ConcurrencyLimit)),
-            Mode::Queue { queues, hand, length_max } if self.seats >= self.seats_max => {
+            Mode::Queue { queues, hand, length_max } if self.is_busy() => {
                 let is_full = |queue: &u32| self.queue_length(*queue) >= length_max;
                 match Hand::new(hash, queues, hand).iter().all(is_full) {
                     true => Err(self.reject(Rejection::QueueFull)),
@@ -301,6 +301,12 @@ impl<T> QueueSet<T> {
     fn reject(&mut self, rejection: Rejection) -> Rejection {
         self.totals.rejected += 1;
         rejection
+    }
+
+    /// True if all seats are occupied, or the free ones are too few for the next waiting request. kube-apiserver limits the length of its
+    /// queues only in the first case.
+    fn is_busy(&self) -> bool {
+        self.waiting > 0 || self.seats >= self.seats_max
     }
 
     /// True if a request can run now. One that is wider than the whole level runs alone.

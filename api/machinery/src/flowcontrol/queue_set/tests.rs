@@ -151,3 +151,12 @@ fn a_level_with_more_seats_lets_waiting_requests_run() {
     keys.into_iter().for_each(|key| set.finish(at(20), key));
     assert!(set.is_idle());
 }
+
+#[test]
+fn a_queue_is_limited_while_the_free_seats_are_too_few_for_its_requests() {
+    let mut set = QueueSet::new(at(0), Mode::Queue { queues: 1, hand: 1, length_max: 2 }, 3);
+    for wanted in [None, None, None, Some(Rejection::QueueFull)] {
+        assert_eq!(set.check(at(0), 7).err(), wanted);
+        assert_eq!(set.start(at(0), 7, Work::of(2), ()).err(), wanted);
+    }
+}
