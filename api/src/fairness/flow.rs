@@ -6,7 +6,6 @@ use crate::http::RequestContext;
 use ::http::{HeaderMap, HeaderName, HeaderValue};
 use api_machinery::flowcontrol::Rejection;
 use api_machinery::flowcontrol::classifier::Distinguisher;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -18,8 +17,6 @@ pub(crate) struct Flow {
     distinguisher: Option<Distinguisher>,
     uid: HeaderValue,
     level_uid: HeaderValue,
-    /// Random, so that a client cannot choose a name that shares its queues with another user.
-    hasher: RandomState,
     pub(super) metrics: FlowMetrics,
 }
 
@@ -34,7 +31,7 @@ impl Flow {
         let header = |uid: &str| HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""));
         let metrics = FlowMetrics::new(level.name(), name);
         let (uid, level_uid) = (header(uid), header(level_uid));
-        Self { name: name.to_owned(), level, distinguisher, uid, level_uid, hasher: RandomState::new(), metrics }
+        Self { name: name.to_owned(), level, distinguisher, uid, level_uid, metrics }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -56,7 +53,7 @@ impl Flow {
 
     /// Selects the queues of a request.
     pub(super) fn hash(&self, cx: &RequestContext) -> u64 {
-        self.hasher.hash_one(self.distinguisher(cx))
+        self.level.hash(&self.name, self.distinguisher(cx))
     }
 
     /// Checks if the request could run or wait now.

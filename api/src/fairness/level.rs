@@ -8,6 +8,7 @@ use api_machinery::flowcontrol::shares::{self, Limits, Share};
 use api_machinery::flowcontrol::work::{self, SEATS_MAX};
 use api_machinery::flowcontrol::{Key, Mode, QueueSet, Rejection, RetryAfter, Work};
 use parking_lot::Mutex;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -16,6 +17,8 @@ use tokio::sync::{Semaphore, oneshot};
 pub(crate) struct Level {
     name: String,
     timer: Arc<Timer>,
+    /// Random, so that a client cannot choose a name that shares its queues with another user.
+    hasher: RandomState,
     request_seats_max: AtomicU32,
     state: Mutex<State>,
     retry_after: Mutex<RetryAfter>,
@@ -60,6 +63,7 @@ impl Level {
         Self {
             name: name.to_owned(),
             timer: Arc::clone(timer),
+            hasher: RandomState::new(),
             request_seats_max: AtomicU32::new(SEATS_MAX),
             state: Mutex::new(state),
             retry_after: Mutex::default(),
@@ -83,6 +87,11 @@ impl Level {
     /// Maximum number of seats of one request.
     pub(super) fn request_seats_max(&self) -> u32 {
         self.request_seats_max.load(Ordering::Relaxed)
+    }
+
+    /// Identifies a flow. The result outlasts changes of the configuration, so that a busy flow gets no further queues.
+    pub(super) fn hash(&self, schema: &str, distinguisher: &str) -> u64 {
+        self.hasher.hash_one((schema, distinguisher))
     }
 
     /// Adds a request. `hash` identifies its flow.

@@ -1,4 +1,6 @@
 use super::*;
+use crate::filters::request_info::RequestInfo;
+use crate::http::RequestContext;
 use serde_json::{Value, json};
 
 fn object<S: DeserializeOwned>(name: &str, spec: Value) -> Object<S> {
@@ -44,4 +46,15 @@ fn flow_schemas_are_compared_by_precedence_and_need_their_priority_level() {
     let without = Config::new(&config, Vec::new(), schemas, &timer);
     assert_eq!(found(&without, &[]), ("catch-all", "catch-all"));
     assert!(without.retired.is_empty(), "an idle level is removed at once");
+}
+
+#[test]
+fn a_flow_keeps_its_queues_when_the_configuration_changes() {
+    let timer = Arc::default();
+    let cx = RequestContext::new(RequestInfo::from_parts(&::http::Method::GET, "/x", "").unwrap(), Arc::default());
+    let hash = |config: &Config, name: &str| config.flows.iter().find(|flow| flow.name() == name).unwrap().hash(&cx);
+    let before = Config::new(&Config::default(), vec![level("l")], vec![schema("a", "l", 10)], &timer);
+    let after = Config::new(&before, vec![level("l")], vec![schema("a", "l", 10), schema("b", "l", 20)], &timer);
+    assert_eq!(hash(&before, "a"), hash(&after, "a"));
+    assert_ne!(hash(&after, "a"), hash(&after, "b"));
 }
