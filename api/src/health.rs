@@ -196,16 +196,18 @@ impl Health {
         let mut failed = false;
         for check in self.checks.iter().filter(|check| check.counts_for(root)) {
             let name = check.name();
-            let outcome = if excluded.contains(&name) { Ok(()) } else { self.run_and_log(check).await };
-            self.slis.record(root, name, outcome.is_ok());
             let line = if let Some(at) = excluded.iter().position(|other| *other == name) {
                 excluded.remove(at);
                 writeln!(text, "[+]{name} excluded: ok")
-            } else if outcome.is_err() {
-                failed = true;
-                writeln!(text, "[-]{name} failed: reason withheld")
             } else {
-                writeln!(text, "[+]{name} ok")
+                let passed = self.run_and_log(check).await.is_ok();
+                self.slis.record(root, name, passed);
+                failed |= !passed;
+                if passed {
+                    writeln!(text, "[+]{name} ok")
+                } else {
+                    writeln!(text, "[-]{name} failed: reason withheld")
+                }
             };
             line.expect("a string takes everything");
         }
@@ -235,7 +237,7 @@ fn plain(text: String) -> Response<Body> {
 }
 
 fn excluded(query: &Query) -> Vec<&str> {
-    let mut names: Vec<&str> = query.all("exclude").filter(|name| !name.is_empty()).collect();
+    let mut names: Vec<&str> = query.all("exclude").collect();
     names.sort();
     names.dedup();
     names
@@ -331,5 +333,19 @@ mod tests {
         assert_eq!(ask(&health, "/readyz", "exclude=etcd").await.0, 200);
         let changes = [false, true, true, false].map(|passed| health.note_result("etcd", passed));
         assert_eq!(changes, [false, true, false, true]);
+    }
+
+    #[tokio::test]
+    async fn an_excluded_check_does_not_count_as_a_success() {
+        let health = Health::new([Arc::new(Fixed("etcd", true, Err("no leader"))) as Arc<dyn Check>]);
+        assert_eq!(ask(&health, "/readyz", "exclude=etcd").await.0, 200);
+        let successes = |name| health.slis.outcomes.with_label_values(&["readyz", name, "success"]).get();
+        assert_eq!(["ping", "etcd"].map(successes), [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn an_empty_exclusion_causes_a_warning() {
+        let (_, text) = ask(&Health::new([]), "/livez", "verbose&exclude=").await;
+        assert!(text.contains("no matches for \"\"\n"), "{text}");
     }
 }
