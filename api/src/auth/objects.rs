@@ -86,6 +86,34 @@ impl LiveObjects {
             legacy_reads: FairSemaphore::new(READS_MAX),
         })
     }
+
+    /// The object with this uid and its state; `None` if that state is `Missing`.
+    async fn find(
+        &self,
+        what: Bound,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+    ) -> Result<Option<(Presence, Arc<Stored>)>, String> {
+        let (store, namespace) = match what {
+            Bound::ServiceAccount => (&self.accounts, Some(namespace)),
+            Bound::Pod => (&self.pods, Some(namespace)),
+            Bound::Secret => (&self.secrets, Some(namespace)),
+            Bound::Node => (&self.nodes, None),
+        };
+        if self.gone.lock().contains(uid) {
+            return Ok(None);
+        }
+        let object = match store.cached_object(namespace, name) {
+            Some(object) if object.uid() == uid => Some(object),
+            _ => read(&self.reads, store, namespace, name).await?.filter(|object| object.uid() == uid),
+        };
+        let found = object.map(|object| (presence(&object), object)).filter(|(state, _)| *state != Presence::Missing);
+        if found.is_none() {
+            remember(&self.gone, uid.into());
+        }
+        Ok(found)
+    }
 }
 
 /// Reads an object from the store; `None` if it does not exist.
@@ -161,24 +189,7 @@ fn remember<T: Eq + Hash>(set: &Mutex<HashSet<T>>, item: T) -> bool {
 #[async_trait]
 impl Objects for LiveObjects {
     async fn presence(&self, what: Bound, namespace: &str, name: &str, uid: &str) -> Result<Presence, String> {
-        let (store, namespace) = match what {
-            Bound::ServiceAccount => (&self.accounts, Some(namespace)),
-            Bound::Pod => (&self.pods, Some(namespace)),
-            Bound::Secret => (&self.secrets, Some(namespace)),
-            Bound::Node => (&self.nodes, None),
-        };
-        if self.gone.lock().contains(uid) {
-            return Ok(Presence::Missing);
-        }
-        let object = match store.cached_object(namespace, name) {
-            Some(object) if object.uid() == uid => Some(object),
-            _ => read(&self.reads, store, namespace, name).await?.filter(|object| object.uid() == uid),
-        };
-        let state = object.map_or(Presence::Missing, |object| presence(&object));
-        if state == Presence::Missing {
-            remember(&self.gone, uid.into());
-        }
-        Ok(state)
+        Ok(self.find(what, namespace, name, uid).await?.map_or(Presence::Missing, |(state, _)| state))
     }
 
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
@@ -189,17 +200,20 @@ impl Objects for LiveObjects {
         Ok(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
     }
 
-    async fn lists_secret(&self, namespace: &str, account: &str, secret: &str) -> Result<bool, String> {
-        let account = match self.accounts.cached_object(Some(namespace), account) {
-            None => read(&self.legacy_reads, &self.accounts, Some(namespace), account).await?,
-            cached => cached,
-        };
-        let Some(account) = account else { return Ok(false) };
+    async fn lists_secret(
+        &self,
+        namespace: &str,
+        account: &str,
+        uid: &str,
+        secret: &str,
+    ) -> Result<Option<bool>, String> {
+        let found = self.find(Bound::ServiceAccount, namespace, account, uid).await?;
+        let Some((Presence::Present, account)) = found else { return Ok(None) };
         let names = Extract::of(&account, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
             let listed = items_at(account, &["secrets"]).iter().take(LISTED_SECRETS_MAX);
             listed.filter_map(|one| one["name"].as_str()).collect()
         });
-        Ok(names.texts().any(|name| name == secret))
+        Ok(Some(names.texts().any(|name| name == secret)))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
@@ -248,7 +262,7 @@ impl Objects for LiveObjects {
 mod tests {
     use super::*;
     use crate::auth::keys::SigningKey;
-    use crate::auth::tokens::{TokenError, Tokens};
+    use crate::auth::tokens::{Notice, TokenError, Tokens};
     use api_storage::{ContinueKey, NewObject, Storage};
     use serde_json::json;
 
@@ -312,32 +326,68 @@ mod tests {
         assert_eq!(objects.token_in("n", "a").await, Ok(Some(SecretToken::Active("abc".to_owned()))));
     }
 
-    #[tokio::test]
-    async fn a_token_is_suspended_only_by_a_label_with_a_value_and_its_use_is_still_recorded() {
+    /// Stores the service account `n/bot`.
+    async fn with_account() -> (Arc<LiveObjects>, Tokens) {
         let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
         let objects = Arc::new(LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap());
         let key = SigningKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
         let tokens = Tokens::new("issuer".to_owned(), Vec::new(), key, objects.clone());
-        let account = json!({"metadata": {"name": "bot", "namespace": "n", "uid": "1"}});
+        let account =
+            json!({"metadata": {"name": "bot", "namespace": "n", "uid": "1"}, "secrets": [{"name": "listed"}]});
         let new = NewObject { value: &account, fields: Default::default() };
         objects.accounts.create(Some("n"), "bot", new, None).await.unwrap();
-        for (name, since, want) in [("a", "", None), ("b", "2026-01-01", Some(TokenError::Invalidated))] {
-            let claims = json!({
-                "iss": "kubernetes/serviceaccount",
-                "sub": "system:serviceaccount:n:bot",
-                "kubernetes.io/serviceaccount/namespace": "n",
-                "kubernetes.io/serviceaccount/secret.name": name,
-                "kubernetes.io/serviceaccount/service-account.name": "bot",
-                "kubernetes.io/serviceaccount/service-account.uid": "1",
-            });
-            let token = tokens.key().sign(&claims).unwrap();
-            let metadata = json!({"name": name, "namespace": "n", "uid": name, "labels": {INVALID_SINCE: since}});
-            let secret = json!({"metadata": metadata,
+        (objects, tokens)
+    }
+
+    /// Stores a token of `n/bot` in a Secret. `since` is the value of [`INVALID_SINCE`].
+    async fn add_token(objects: &LiveObjects, tokens: &Tokens, name: &str, since: &str) -> String {
+        let claims = json!({
+            "iss": "kubernetes/serviceaccount",
+            "sub": "system:serviceaccount:n:bot",
+            "kubernetes.io/serviceaccount/namespace": "n",
+            "kubernetes.io/serviceaccount/secret.name": name,
+            "kubernetes.io/serviceaccount/service-account.name": "bot",
+            "kubernetes.io/serviceaccount/service-account.uid": "1",
+        });
+        let token = tokens.key().sign(&claims).unwrap();
+        let metadata = json!({"name": name, "namespace": "n", "uid": name, "labels": {INVALID_SINCE: since}});
+        let secret = json!({"metadata": metadata,
                 "type": "kubernetes.io/service-account-token", "data": {"token": BASE64.encode(&token)}});
-            let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
-            objects.secrets.create(Some("n"), name, new, None).await.unwrap();
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("n"), name, new, None).await.unwrap();
+        token
+    }
+
+    #[tokio::test]
+    async fn a_token_is_suspended_only_by_a_label_with_a_value_and_its_use_is_still_recorded() {
+        let (objects, tokens) = with_account().await;
+        for (name, since, want) in [("a", "", None), ("b", "2026-01-01", Some(TokenError::Invalidated))] {
+            let token = add_token(&objects, &tokens, name, since).await;
             assert_eq!(tokens.verify(&token, &[]).await.err(), want, "{name}");
             assert!(get(&objects.secrets, Some("n"), name).await.unwrap().label(LAST_USED).is_some(), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_in_a_secret_needs_one_read_of_its_account() {
+        let (objects, tokens) = with_account().await;
+        let token = add_token(&objects, &tokens, "listed", "").await;
+        objects.secrets.catch_up().await.unwrap();
+
+        objects.legacy_reads.close();
+        let notice = tokens.verify(&token, &[]).await.unwrap().notice;
+        assert!(matches!(notice, Some(Notice::GeneratedSecret(_))), "{notice:?}");
+    }
+
+    #[tokio::test]
+    async fn the_account_of_a_token_in_a_secret_must_have_its_uid_and_no_deletion_timestamp() {
+        let (objects, _) = with_account().await;
+        let metadata =
+            json!({"name": "old", "namespace": "n", "uid": "2", "deletionTimestamp": "2999-01-01T00:00:00Z"});
+        let new = NewObject { value: &json!({"metadata": metadata}), fields: Default::default() };
+        objects.accounts.create(Some("n"), "old", new, None).await.unwrap();
+        for (account, uid, want) in [("bot", "1", Some(false)), ("bot", "3", None), ("old", "2", None)] {
+            assert_eq!(objects.lists_secret("n", account, uid, "a").await, Ok(want), "{account} {uid}");
         }
     }
 

@@ -174,8 +174,14 @@ pub trait Objects: Send + Sync + std::fmt::Debug {
     /// The token in a Secret; `None` if the Secret is being deleted or has none.
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String>;
 
-    /// True if a service account has the Secret in its `secrets`.
-    async fn lists_secret(&self, namespace: &str, account: &str, secret: &str) -> Result<bool, String>;
+    /// True if the service account with this uid has the Secret in its `secrets`; `None` if the account is missing or being deleted.
+    async fn lists_secret(
+        &self,
+        namespace: &str,
+        account: &str,
+        uid: &str,
+        secret: &str,
+    ) -> Result<Option<bool>, String>;
 
     /// The Secret with this name in `kube-system`; `None` if it does not exist. Clients without credentials cause this
     /// lookup, so it must be cheap.

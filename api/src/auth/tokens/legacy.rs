@@ -3,7 +3,7 @@
 //!
 //! They have no audience and do not expire. They are valid while the Secret contains them and the service account exists.
 
-use super::{Bound, Notice, Presence, SecretToken, TokenError, Tokens, Verified};
+use super::{Notice, SecretToken, TokenError, Tokens, Verified};
 use crate::auth::user::UserInfo;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -55,10 +55,8 @@ impl Tokens {
             return Err(TokenError::Invalid("token does not match server's copy".to_owned()));
         }
         // Unlike for bound tokens, there is no leeway after the deletion of the service account.
-        let account = self.objects.presence(Bound::ServiceAccount, &claims.namespace, &claims.account, &claims.uid);
-        if account.await.map_err(TokenError::Unavailable)? != Presence::Present {
-            return Err(TokenError::Invalidated);
-        }
+        let lookup = self.objects.lists_secret(&claims.namespace, &claims.account, &claims.uid, &claims.secret);
+        let is_listed = lookup.await.map_err(TokenError::Unavailable)?.ok_or(TokenError::Invalidated)?;
         let today = jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
         if let Err(error) = self.objects.token_used(&claims.namespace, &claims.secret, today).await {
             tracing::warn!(claims.namespace, claims.secret, error, "failed to record the last use of a token");
@@ -68,8 +66,6 @@ impl Tokens {
             return Err(TokenError::Invalidated);
         }
         let user = UserInfo::service_account(&claims.namespace, &claims.account, &claims.uid);
-        // If the lookup fails, the token is still valid, and is reported as manually created.
-        let is_listed = self.objects.lists_secret(&claims.namespace, &claims.account, &claims.secret).await == Ok(true);
         let notice =
             if is_listed { Notice::GeneratedSecret(claims.secret) } else { Notice::ManualSecret(claims.secret) };
         Ok(Verified { user: Arc::new(user), audiences: matching, notice: Some(notice) })

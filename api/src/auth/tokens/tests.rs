@@ -31,8 +31,8 @@ impl Objects for World {
         Ok(self.0.lock().get(&format!("token {namespace}/{secret}")).cloned().map(SecretToken::Active))
     }
 
-    async fn lists_secret(&self, _: &str, _: &str, _: &str) -> Result<bool, String> {
-        Ok(false)
+    async fn lists_secret(&self, namespace: &str, account: &str, uid: &str, _: &str) -> Result<Option<bool>, String> {
+        Ok((self.presence(Bound::ServiceAccount, namespace, account, uid).await? == Presence::Present).then_some(false))
     }
 
     async fn bootstrap_secret(&self, name: &str) -> Result<Option<Value>, String> {
