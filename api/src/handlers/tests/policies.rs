@@ -55,6 +55,34 @@ async fn a_policy_denies_or_warns_by_its_parameters() {
 }
 
 #[tokio::test]
+async fn checks_of_the_authorizer_are_decided_with_their_selectors() {
+    let server = Server::start().await;
+    let webhook = crate::outbound::testing::Server::start(|_, review| {
+        let requires = |selector: &str, key: &str| {
+            review["spec"]["resourceAttributes"][selector]["requirements"]
+                == json!([{"key": key, "operator": "In", "values": ["x"]}])
+        };
+        json!({"status": {"allowed": requires("fieldSelector", "f") && requires("labelSelector", "l")}})
+    })
+    .await;
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    let allows = |fields: &str, labels: &str| {
+        format!(
+            "authorizer.serviceAccount('default', 'bot').group('').resource('pods')\
+             .fieldSelector('{fields}').labelSelector('{labels}').check('list').allowed()"
+        )
+    };
+    // Both checks are in one expression, so that they would share a decision if their selectors were not compared.
+    for (fields, labels, code) in
+        [("f==x", "l in (x)", 422), ("f=y", "l=x", 201), ("f=x", "", 201), ("f=x,(", "l=x", 201), ("f=x", "l=x,(", 201)]
+    {
+        server.require("deployments", &format!("{} && !{}", allows("f=x", "l=x"), allows(fields, labels))).await;
+        let reply = server.try_deployment().await;
+        assert_eq!(reply.code, code, "{fields} {labels}: {reply:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_policy_yields_between_its_parameters() {
     let server = Server::start().await;
     for index in 0..50 {

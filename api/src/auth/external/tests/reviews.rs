@@ -85,6 +85,36 @@ async fn the_selectors_of_an_access_review_reach_the_webhook_with_any_verb() {
 }
 
 #[tokio::test]
+async fn constrained_impersonation_can_depend_on_the_selectors_of_the_request() {
+    for selector in ["fieldSelector", "labelSelector"] {
+        // The check of the identity must not have the selector.
+        let condition = format!(
+            "[request.resourceAttributes].all(on, has(on.{selector}) \
+             ? on.verb.startsWith('impersonate-on:user-info:') && on.{selector}.requirements.exists(r, r.values == ['b']) \
+             : on.verb == 'impersonate:user-info')"
+        );
+        let (_server, authorizer) = allowing(&condition).await.unwrap();
+        for (method, path, value, is_granted) in [
+            (Method::GET, "nodes", "a=b", true),
+            (Method::GET, "nodes", "a=b&watch=1", true),
+            (Method::DELETE, "nodes", "a=b", true),
+            (Method::GET, "nodes", "a=c", false),
+            (Method::GET, "nodes", "", false),
+            (Method::GET, "nodes", "a=b,(", false),
+            (Method::GET, "nodes/n", "a=b", false),
+        ] {
+            let query = format!("{selector}={value}");
+            let info = RequestInfo::from_parts(&method, &format!("/api/v1/{path}"), &query).unwrap();
+            let mut headers = ::http::HeaderMap::new();
+            headers.insert("impersonate-user", "joe".parse().unwrap());
+            let acting = impersonate::apply(&authorizer, Arc::new(UserInfo::new("jane", ["dev"])), &info, &mut headers);
+            let mode = acting.await.map(|(_, mode)| mode).map_err(|status| status.code);
+            assert_eq!(mode, if is_granted { Ok(Some("user-info")) } else { Err(403) }, "{method} {path}?{query}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_match_condition_with_an_unknown_field_or_a_wrong_type_is_rejected() {
     for condition in [
         "request.resourceAttributes.namespace == 'a' && 'dev' in request.groups",
