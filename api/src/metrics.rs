@@ -3,6 +3,7 @@
 //! Labels never contain text that a client can choose: they are empty for paths and resources that are not served.
 
 pub(crate) mod admission;
+pub(crate) mod pod_security;
 
 use crate::filters::request_info::{RequestInfo, Verb};
 use crate::http::RequestContext;

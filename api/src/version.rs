@@ -4,6 +4,8 @@ use bytes::Bytes;
 
 /// The Kubernetes version whose API is served. `kubectl version` and client libraries parse it.
 pub const GIT_VERSION: &str = concat!("v1.37.0+raftsman.", env!("CARGO_PKG_VERSION"));
+/// The minor number of [`GIT_VERSION`].
+pub(crate) const MINOR: u32 = 37;
 
 /// The JSON document, with the field order and indentation of kube-apiserver.
 pub fn document() -> Bytes {
@@ -11,9 +13,9 @@ pub fn document() -> Bytes {
     Bytes::from(format!(
         r#"{{
   "major": "1",
-  "minor": "37",
+  "minor": "{MINOR}",
   "emulationMajor": "1",
-  "emulationMinor": "37",
+  "emulationMinor": "{MINOR}",
   "minCompatibilityMajor": "1",
   "minCompatibilityMinor": "36",
   "gitVersion": "{GIT_VERSION}",

@@ -1,5 +1,6 @@
 //! PodSecurity: enforces the Pod Security Standards that the labels of a namespace select, and warns of violations.
 
+use crate::metrics::pod_security::WriteMetrics;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gotext::quote;
 use api_machinery::meta;
@@ -60,36 +61,49 @@ pub(super) async fn check(
         return Ok(Vec::new());
     }
     let audit = cx.request.and_then(|request| request.audit.as_ref());
+    let metrics = WriteMetrics::new(old.is_some(), is_pod, cx.subresource);
     if let Some(reason) = registry.plugins().pod_security.exemption(cx, template) {
+        metrics.exemption();
         if let Some(audit) = audit {
             audit.annotate("pod-security.kubernetes.io/exempt", reason);
         }
         return Ok(Vec::new());
     }
-    let policy = policy_of(registry, cx.namespace).await?;
+    let policy = policy_of(registry, cx.namespace, &metrics).await.inspect_err(|_| metrics.error(true))?;
     if is_pod && let Some(audit) = audit {
         let enforced = policy.map_or(Standard::PRIVILEGED, |policy| policy.enforce);
         audit.annotate("pod-security.kubernetes.io/enforce-policy", enforced.to_string());
     }
-    let Some(policy) = policy else { return Ok(Vec::new()) };
-    let warn = |standard: Standard| {
-        evaluate(template, standard)
-            .map(|found| format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), found.details))
+    let Some(policy) = policy else {
+        if is_pod {
+            metrics.evaluation("enforce", Standard::PRIVILEGED, true);
+        }
+        return Ok(Vec::new());
     };
-    if let Some(audit) = audit
-        && let Some(text) = warn(policy.audit)
+    let warn = |mode: &str, standard: Standard| {
+        let found = evaluate(template, standard)?;
+        metrics.evaluation(mode, standard, false);
+        Some(format!("would violate PodSecurity {}: {}", quote(&standard.to_string()), found.details))
+    };
+    // The violation is counted even without an audit log.
+    if let Some(text) = warn("audit", policy.audit)
+        && let Some(audit) = audit
     {
         audit.annotate("pod-security.kubernetes.io/audit-violations", text);
     }
-    if is_pod && let Some(violations) = evaluate(template, policy.enforce) {
-        let why = format!("violates PodSecurity {}: {}", quote(&policy.enforce.to_string()), violations.details);
-        return Err(Status::forbidden(kind.resource(), super::name_of(new), why));
+    if is_pod {
+        let violations = evaluate(template, policy.enforce);
+        metrics.evaluation("enforce", policy.enforce, violations.is_none());
+        if let Some(violations) = violations {
+            let why = format!("violates PodSecurity {}: {}", quote(&policy.enforce.to_string()), violations.details);
+            return Err(Status::forbidden(kind.resource(), super::name_of(new), why));
+        }
     }
-    Ok(warn(policy.warn).into_iter().collect())
+    Ok(warn("warn", policy.warn).into_iter().collect())
 }
 
 /// The policy of a namespace; `None` if it has no labels for one.
-async fn policy_of(registry: &Registry, name: &str) -> Result<Option<Policy>, Status> {
+async fn policy_of(registry: &Registry, name: &str, metrics: &WriteMetrics<'_>) -> Result<Option<Policy>, Status> {
     let Some(namespaces) = registry.kinds().stored("", "namespaces") else { return Ok(None) };
     let store = namespaces.store()?;
     let namespace = match store.cached_object(None, name) {
@@ -101,8 +115,14 @@ async fn policy_of(registry: &Registry, name: &str) -> Result<Option<Policy>, St
     };
     let is_labelled = namespace.labels().any(|(key, _)| key.starts_with(LABEL_PREFIX));
     let config = &registry.plugins().pod_security;
-    Ok((is_labelled || config.has_defaults())
-        .then(|| Policy::of(|key| namespace.label(key), |key| config.default_of(key)).0))
+    if !is_labelled && !config.has_defaults() {
+        return Ok(None);
+    }
+    let (policy, errors) = Policy::of(|key| namespace.label(key), |key| config.default_of(key));
+    if !errors.is_empty() {
+        metrics.error(false);
+    }
+    Ok(Some(policy))
 }
 
 /// True if an update can change what the pod may do: it has other containers or images.

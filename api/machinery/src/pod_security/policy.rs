@@ -22,7 +22,7 @@ impl Level {
         [Self::Privileged, Self::Baseline, Self::Restricted].into_iter().find(|level| level.text() == text)
     }
 
-    fn text(self) -> &'static str {
+    pub fn text(self) -> &'static str {
         match self {
             Self::Privileged => "privileged",
             Self::Baseline => "baseline",

@@ -148,6 +148,8 @@ async fn a_file_sets_the_default_standard_and_its_exemptions() {
     assert!(server.post(PODS, &privileged).await.rejection().2.contains("baseline:latest"));
     let created = server.post("/api/v1/namespaces/kube-system/pods", &privileged).await.expect(201);
     assert!(created["spec"]["serviceAccountName"].is_null());
+    let metrics = String::from_utf8(daemon::metrics::render()).unwrap();
+    assert!(metrics.contains(r#"pod_security_exemptions_total{request_operation="create",resource="pod","#));
     for (enable, disable, level) in [
         ("Unknown", "", "baseline"),
         ("EventRateLimit", "", "baseline"),

@@ -125,3 +125,35 @@ async fn other_tasks_run_while_the_pods_of_one_controller_are_checked() {
     let (_, polls) = count_polls(label(&server, json!({"pod-security.kubernetes.io/enforce": "baseline"}))).await;
     assert!(polls >= COUNT, "{polls}");
 }
+
+#[tokio::test]
+async fn evaluations_are_counted_by_mode_and_standard() {
+    let server = Server::start().await;
+    // All tests share the metrics. No other one uses these versions.
+    for (mode, version) in [("enforce", "v1.11"), ("warn", "v1.12"), ("audit", "v1.999")] {
+        let key = format!("pod-security.kubernetes.io/{mode}");
+        label(&server, json!({format!("{key}-version"): version, key: "baseline"})).await;
+    }
+    server.post(PODS, &pod("a")).await.expect(201);
+    server.post(PODS, &privileged("b")).await.expect(403);
+    let mut object = deployment("d");
+    object["spec"]["template"]["spec"]["hostPID"] = json!(true);
+    server.post("/apis/apps/v1/namespaces/default/deployments", &object).await.expect(201);
+    let expected = [
+        ("allow", "enforce", "v1.11", "pod"),
+        ("deny", "audit", "future", "controller"),
+        ("deny", "audit", "future", "pod"),
+        ("deny", "enforce", "v1.11", "pod"),
+        ("deny", "warn", "v1.12", "controller"),
+    ]
+    .map(|(decision, mode, version, resource)| {
+        format!(
+            "pod_security_evaluations_total{{decision={decision:?},mode={mode:?},policy_level=\"baseline\",\
+             policy_version={version:?},request_operation=\"create\",resource={resource:?},subresource=\"\"}} 1"
+        )
+    });
+    let is_own =
+        |line: &&str| ["v1.11", "v1.12", "future"].iter().any(|own| line.contains(&format!("version={own:?}")));
+    let metrics = String::from_utf8(daemon::metrics::render()).unwrap();
+    assert_eq!(metrics.lines().filter(is_own).collect::<Vec<_>>(), expected);
+}
