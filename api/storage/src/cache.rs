@@ -20,9 +20,9 @@ pub(crate) mod snapshots;
 pub(crate) mod topics;
 pub(crate) mod window;
 
-use crate::confirm::Confirmer;
 use crate::encryption::{Encryption, Reader};
 use crate::error::StorageError;
+use crate::hub::Hub;
 use crate::metrics::CacheMetrics;
 use crate::resource::Resource;
 use crate::stored::Stored;
@@ -193,14 +193,18 @@ impl Cache {
         }
     }
 
-    /// As [`Self::wait_for`], for a revision that a client has named. Unlike in kube-apiserver, the wait ends if the store does not have
-    /// that revision either. Otherwise any reader could occupy seats for [`FRESHNESS_WAIT`] with each request.
-    pub(crate) async fn wait_for_requested(&self, requested: i64, confirmer: &Confirmer) -> Result<(), StorageError> {
+    /// As [`Self::wait_for`], for a revision that a client has named. Only a few requests may wait for one that the store
+    /// does not have either; the others fail at once.
+    pub(crate) async fn wait_for_requested(&self, requested: i64, hub: &Hub) -> Result<(), StorageError> {
         if self.revision() >= requested {
             return Ok(());
         }
+        if let Ok(_slot) = hub.revision_waits.try_acquire() {
+            return self.wait_for(requested).await;
+        }
         // Boxed, because it would enlarge the future of every read.
-        let older = Box::pin(async { confirmer.current_revision().await.ok().filter(|current| *current < requested) });
+        let older =
+            Box::pin(async { hub.confirmer.current_revision().await.ok().filter(|current| *current < requested) });
         tokio::select! {
             biased;
             waited = self.wait_for(requested) => waited,

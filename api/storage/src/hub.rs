@@ -16,11 +16,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use store_client::Store;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+
+/// Reads that may wait for a revision that does not exist yet. Each keeps its seats for up to 3 s, so without a limit any reader
+/// could fill its priority level.
+const REVISION_WAITS_MAX: usize = 4;
 
 pub(crate) struct Hub {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) confirmer: Confirmer,
+    /// See [`REVISION_WAITS_MAX`].
+    pub(crate) revision_waits: Semaphore,
     pub(crate) leases: Leases,
     pub(crate) progress: Arc<Progress>,
     pub(crate) continue_key: ContinueKey,
@@ -45,6 +52,7 @@ impl Hub {
     pub(crate) fn new(store: Arc<dyn Store>, continue_key: ContinueKey, encryption: Arc<Encryption>) -> Self {
         Self {
             confirmer: Confirmer::new(Arc::clone(&store)),
+            revision_waits: Semaphore::new(REVISION_WAITS_MAX),
             leases: Leases::new(Arc::clone(&store)),
             progress: Arc::default(),
             store,

@@ -348,7 +348,7 @@ impl Source {
             WatchStart::Unset if !self.hub.progress.is_trusted(&*self.hub.store).await? => 0,
             WatchStart::Unset => self.hub.confirmer.current_revision().await?,
             WatchStart::From(revision) if with_state => {
-                cache.wait_for_requested(revision, &self.hub.confirmer).await?;
+                cache.wait_for_requested(revision, &self.hub).await?;
                 revision
             }
             WatchStart::From(revision) => return Ok(self.resume(cache, revision)),

@@ -226,14 +226,17 @@ async fn a_waiting_request_does_not_keep_the_documents_of_an_old_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_do_not_wait_for_a_revision_that_the_store_does_not_have() {
+async fn only_a_few_reads_wait_for_a_revision_that_the_store_does_not_have() {
     let server = Server::start().await;
     // Starts the cache.
     server.get(MAPS).await.expect(200);
     for read in ["/a?", "?", "?watch=1&sendInitialEvents=1&allowWatchBookmarks=1&resourceVersionMatch=NotOlderThan&"] {
         let started = tokio::time::Instant::now();
-        let reply = server.get(&format!("{MAPS}{read}resourceVersion=999999")).await;
-        assert!(String::from_utf8_lossy(&reply.bytes).contains("Too large resource version: 999999"), "{reply:?}");
-        assert_eq!(started.elapsed().as_millis(), 0, "{read}");
+        let seconds = async |_| {
+            let reply = server.get(&format!("{MAPS}{read}resourceVersion=999999")).await;
+            assert!(String::from_utf8_lossy(&reply.bytes).contains("Too large resource version: 999999"), "{reply:?}");
+            started.elapsed().as_secs()
+        };
+        assert_eq!(futures::future::join_all((0..6).map(seconds)).await, [3, 3, 3, 3, 0, 0], "{read}");
     }
 }

@@ -127,8 +127,7 @@ impl ResourceStore {
         }
         match query.revision {
             ListRevision::Any => {}
-            ListRevision::NotOlderThan(revision) => match cache.wait_for_requested(revision, &self.hub.confirmer).await
-            {
+            ListRevision::NotOlderThan(revision) => match cache.wait_for_requested(revision, &self.hub).await {
                 Err(StorageError::Initializing) => return Ok(None),
                 waited => waited?,
             },

@@ -25,7 +25,7 @@ impl ResourceStore {
         }
         if let Some(cache) = self.running_cache() {
             let waited = match revision {
-                ReadRevision::NotOlderThan(revision) => cache.wait_for_requested(revision, &self.hub.confirmer).await,
+                ReadRevision::NotOlderThan(revision) => cache.wait_for_requested(revision, &self.hub).await,
                 _ => Ok(()),
             };
             match (waited, cache.get(&key)) {
