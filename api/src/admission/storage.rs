@@ -7,7 +7,7 @@ use api_machinery::quantity::Quantity;
 use api_machinery::quota::storage_class;
 use api_machinery::status::Status;
 use api_machinery::value::{bool_at, get, str_or_empty};
-use api_storage::ReadRevision;
+use api_storage::{ReadRevision, StorageError};
 use serde_json::Value;
 
 /// Adds the finalizer of this kind to a new object. The controller removes it when the object is deleted and not used.
@@ -35,7 +35,7 @@ pub(super) async fn check_resize(registry: &Registry, kind: &Kind, new: &Value, 
         return reject("Only bound persistent volume claims can be expanded");
     }
     let class = storage_class(new);
-    if class.is_empty() || class != storage_class(old) || !can_expand(registry, class).await {
+    if class.is_empty() || class != storage_class(old) || !can_expand(registry, class).await? {
         return reject(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         );
@@ -43,10 +43,11 @@ pub(super) async fn check_resize(registry: &Registry, kind: &Kind, new: &Value, 
     Ok(())
 }
 
-async fn can_expand(registry: &Registry, class: &str) -> bool {
-    let Some(Ok(store)) = registry.kinds().stored("storage.k8s.io", "storageclasses").map(Kind::store) else {
-        return false;
-    };
-    let class = store.get(None, class, ReadRevision::Any).await.and_then(|class| class.decode());
-    class.is_ok_and(|class| bool_at(&class, &["allowVolumeExpansion"]) == Some(true))
+async fn can_expand(registry: &Registry, class: &str) -> Result<bool, Status> {
+    let Some(classes) = registry.kinds().stored("storage.k8s.io", "storageclasses") else { return Ok(false) };
+    match classes.store()?.get(None, class, ReadRevision::Any).await.and_then(|class| class.decode()) {
+        Ok(class) => Ok(bool_at(&class, &["allowVolumeExpansion"]) == Some(true)),
+        Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(false),
+        Err(error) => Err(classes.status(&error, class)),
+    }
 }

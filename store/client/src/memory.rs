@@ -32,6 +32,7 @@ pub struct MemoryStore {
     /// The task that revokes expired leases. It starts with the first lease.
     expiry: Mutex<JoinSet<()>>,
     lost: Mutex<Option<LostResponse>>,
+    unreadable: Mutex<Option<&'static str>>,
 }
 
 /// A transaction whose caller must get [`Error::TIMEOUT`] instead of its response.
@@ -50,13 +51,23 @@ impl Default for MemoryStore {
 impl MemoryStore {
     /// Creates an empty store at revision 1.
     pub fn new() -> Self {
-        Self { shared: Arc::new(Shared::new()), expiry: Mutex::new(JoinSet::new()), lost: Mutex::default() }
+        Self {
+            shared: Arc::new(Shared::new()),
+            expiry: Mutex::new(JoinSet::new()),
+            lost: Mutex::default(),
+            unreadable: Mutex::default(),
+        }
     }
 
     /// Makes the next transaction that would write a key with this prefix return [`Error::TIMEOUT`], as if its response
     /// was lost. The transaction is still applied if `is_applied` is true.
     pub fn lose_reply(&self, prefix: impl Into<Bytes>, is_applied: bool) {
         *self.lost.lock() = Some(LostResponse { prefix: prefix.into(), is_applied });
+    }
+
+    /// Makes ranges that begin with this prefix return [`Error::NO_LEADER`]. `None` ends that.
+    pub fn fail_ranges(&self, prefix: Option<&'static str>) {
+        *self.unreadable.lock() = prefix;
     }
 
     /// If [`Self::lose_reply`] selected this transaction, returns whether to apply it.
@@ -109,6 +120,9 @@ macro_rules! commit {
 impl Store for MemoryStore {
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         check::range(&request)?;
+        if self.unreadable.lock().is_some_and(|prefix| request.key.starts_with(prefix.as_bytes())) {
+            return Err(Error::NO_LEADER);
+        }
         self.shared.range(&request)
     }
 

@@ -57,6 +57,10 @@ impl Matcher {
         Ok(kind.filter(|_| is_selected))
     }
 
+    pub(super) fn has_valid_selectors(&self) -> bool {
+        self.objects.is_ok() && self.namespaces.is_ok()
+    }
+
     fn find<'a>(&self, rules: &[Rule], request: &Request<'a>, object: &Value) -> Option<&'a Kind> {
         let requested = request.requested;
         let mut fitting = rules.iter().filter(|rule| rule.fits(request, object));

@@ -21,10 +21,10 @@ pub(super) async fn run(
     if object.is_null() {
         return Ok(());
     }
-    let selected = policy.select(request, object).await;
+    let selected = policy.select(request, object).await?;
     let Some((kind, param_kind)) = tolerate(request, object, policy, None, selected)? else { return Ok(()) };
     for binding in &bound.bindings {
-        let params = binding.select(request, object, param_kind).await;
+        let params = binding.select(request, object, param_kind).await?;
         for param in tolerate(request, object, policy, Some(binding), params)? {
             let id = format!("{}/{}/{}", policy.name, binding.name, param.name());
             if !rounds.is_due(&id) {

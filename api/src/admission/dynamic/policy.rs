@@ -10,7 +10,7 @@ use api_machinery::meta;
 use api_machinery::selector::{FieldSelector, LabelSelector};
 use api_machinery::status::{Cause, Status, reason};
 use api_machinery::value::{get, items_at, str_or_empty};
-use api_storage::{ListOptions, ListRevision, Predicate, Stored};
+use api_storage::{ListOptions, ListRevision, Predicate, StorageError, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -51,6 +51,9 @@ pub(super) struct Param<'a> {
     /// True for the first parameter of a binding.
     is_first: bool,
 }
+
+/// The outer error, a failure of the store, ends the request. The failure policy applies to the inner one.
+type Selection<T> = Result<Result<T, String>, Status>;
 
 /// Failure to read a parameter, or to convert the object for a policy.
 #[derive(Debug, thiserror::Error)]
@@ -119,12 +122,20 @@ impl Policy {
         &self,
         request: &Request<'a>,
         object: &Value,
-    ) -> Result<Option<(&'a Kind, Option<&'a Kind>)>, String> {
-        let failed = |why| format!("failed to configure policy: {why}");
-        let Some(kind) = self.matcher.select(request, object).await.map_err(|status| failed(status.message))? else {
-            return Ok(None);
-        };
-        Ok(Some((kind, param_kind(request.served(), &self.param_kind).map_err(failed)?)))
+    ) -> Selection<Option<(&'a Kind, Option<&'a Kind>)>> {
+        let kinds = select_kind(&self.matcher, request, object).await?.and_then(|kind| {
+            let Some(kind) = kind else { return Ok(None) };
+            Ok(Some((kind, param_kind(request.served(), &self.param_kind)?)))
+        });
+        Ok(kinds.map_err(|why| format!("failed to configure policy: {why}")))
+    }
+}
+
+/// As [`Matcher::select`], which fails if a selector is invalid, if the namespace does not exist, or if it cannot be read.
+async fn select_kind<'a>(matcher: &Matcher, request: &Request<'a>, object: &Value) -> Selection<Option<&'a Kind>> {
+    match matcher.select(request, object).await {
+        Err(status) if status.code >= 500 && matcher.has_valid_selectors() => Err(status),
+        outcome => Ok(outcome.map_err(|status| status.message)),
     }
 }
 
@@ -156,17 +167,40 @@ impl Binding {
         request: &Request<'_>,
         object: &Value,
         param_kind: Option<&'a Kind>,
-    ) -> Result<Vec<Param<'a>>, String> {
-        let params = match (self.matcher.select(request, object).await, param_kind) {
-            (Err(status), _) => Err(status.message),
+    ) -> Selection<Vec<Param<'a>>> {
+        let params = match (select_kind(&self.matcher, request, object).await?, param_kind) {
+            (Err(why), _) => Err(why),
             (Ok(None), _) => Ok(Vec::new()),
-            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await,
+            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await?,
             _ => Ok(vec![Param { object: None, is_first: true }]),
         };
-        params.map_err(|why| format!("failed to configure binding: {why}"))
+        Ok(params.map_err(|why| format!("failed to configure binding: {why}")))
     }
 
-    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Result<Vec<Param<'a>>, String> {
+    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Selection<Vec<Param<'a>>> {
+        let stored_as =
+            kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
+        let store = stored_as.unwrap_or(kind).store().map_err(|status| status.message);
+        let listed = match (self.list_options(kind, request), store) {
+            (Ok(options), Ok(store)) => store.list(options).await,
+            (Err(why), _) | (_, Err(why)) => return Ok(Err(why)),
+        };
+        let found = match listed {
+            Ok(page) => page.items,
+            Err(error @ (StorageError::Store(_) | StorageError::Initializing | StorageError::Busy)) => {
+                return Err(kind.status(&error, ""));
+            }
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        if found.is_empty() && self.param_ref["parameterNotFoundAction"] == "Deny" {
+            return Ok(Err("no params found for policy binding with `Deny` parameterNotFoundAction".into()));
+        }
+        let params = found.into_iter().enumerate();
+        Ok(Ok(params.map(|(index, stored)| Param { object: Some((kind, stored)), is_first: index == 0 }).collect()))
+    }
+
+    /// The options of the list that returns the parameters.
+    fn list_options(&self, kind: &Kind, request: &Request<'_>) -> Result<ListOptions, String> {
         let [name, namespace] = ["name", "namespace"].map(|field| str_or_empty(&self.param_ref, &[field]));
         let namespace = match (kind.info.namespaced, namespace, request.cx.namespace) {
             (false, "", _) => None,
@@ -184,22 +218,7 @@ impl Binding {
             "" => Predicate::labels(LabelSelector::from_object(get(&self.param_ref, &["selector"]))?),
             name => Predicate::fields(FieldSelector::one("metadata.name", name)),
         };
-        let options = ListOptions { namespace, predicate, revision: ListRevision::Any, ..ListOptions::default() };
-        let stored_as =
-            kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
-        let found = stored_as
-            .unwrap_or(kind)
-            .store()
-            .map_err(|status| status.message)?
-            .list(options)
-            .await
-            .map_err(|error| error.to_string())?
-            .items;
-        if found.is_empty() && self.param_ref["parameterNotFoundAction"] == "Deny" {
-            return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
-        }
-        let params = found.into_iter().enumerate();
-        Ok(params.map(|(index, stored)| Param { object: Some((kind, stored)), is_first: index == 0 }).collect())
+        Ok(ListOptions { namespace, predicate, revision: ListRevision::Any, ..ListOptions::default() })
     }
 }
 

@@ -47,14 +47,14 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
             format!("ValidatingAdmissionPolicy '{}'{binding} denied request: {message}", policy.name),
         )
     };
-    let (kind, param_kind) = match policy.select(request, object).await {
+    let (kind, param_kind) = match policy.select(request, object).await? {
         Ok(Some(kinds)) => kinds,
         Err(error) if !policy.ignores_failure => return Err(deny(None, "", &error)),
         _ => return Ok(()),
     };
     let (mut denied, mut annotations) = (None, BTreeMap::<&str, BTreeSet<String>>::new());
     for binding in &bound.bindings {
-        let params = binding.select(request, object, param_kind).await;
+        let params = binding.select(request, object, param_kind).await?;
         let mut error = params.as_ref().err().cloned();
         for param in params.unwrap_or_default() {
             let view = View::new(request, kind, object).await.map_err(InputError::from);

@@ -83,6 +83,27 @@ async fn checks_of_the_authorizer_are_decided_with_their_selectors() {
 }
 
 #[tokio::test]
+async fn a_failure_of_the_store_neither_skips_a_policy_nor_counts_as_its_denial() {
+    for (phase, failure_policy) in [("validating", "Ignore"), ("validating", "Fail"), ("mutating", "Ignore")] {
+        let store = Arc::new(MemoryStore::new());
+        let server = Server::on(Arc::clone(&store), |registry| registry).await;
+        store.fail_ranges(Some("/registry/secrets/"));
+        let spec = json!({"paramKind": {"apiVersion": "v1", "kind": "Secret"}, "failurePolicy": failure_policy});
+        let binding = json!({"paramRef": {"name": "p", "parameterNotFoundAction": "Allow"}});
+        if phase == "validating" {
+            let spec = with(spec, json!({"validations": [{"expression": "false"}]}));
+            server.policy(phase, spec, with(binding, json!({"validationActions": ["Deny"]}))).await;
+        } else {
+            let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
+            server
+                .policy(phase, with(spec, json!({"reinvocationPolicy": "Never", "mutations": [mutation]})), binding)
+                .await;
+        }
+        server.try_deployment().await.expect(500);
+    }
+}
+
+#[tokio::test]
 async fn a_policy_yields_between_its_parameters() {
     let server = Server::start().await;
     for index in 0..50 {

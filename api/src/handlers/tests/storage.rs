@@ -6,6 +6,7 @@ use crate::auth::UserInfo;
 use api_machinery::machines::PROVISIONER;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use store_client::MemoryStore;
 
 const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 pub(super) const VOLUMES: &str = "/api/v1/persistentvolumes";
@@ -33,7 +34,8 @@ async fn new_claims_and_volumes_are_protected() {
 // proves: EX-21
 #[tokio::test]
 async fn a_claim_grows_only_if_its_class_allows_it() {
-    let server = Server::start().await;
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
     for (name, can_grow) in [("fixed", false), ("flexible", true)] {
         let class = json!({"kind": "StorageClass", "apiVersion": "storage.k8s.io/v1", "metadata": {"name": name},
             "provisioner": "p", "allowVolumeExpansion": can_grow});
@@ -47,6 +49,9 @@ async fn a_claim_grows_only_if_its_class_allows_it() {
         let bound = json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
         server.patch(&format!("{CLAIMS}/{name}/status"), "merge-patch", &bound).await.expect(200);
     }
+    store.fail_ranges(Some("/registry/storageclasses"));
+    assert_eq!(grow("flexible").await.code, 500, "the class cannot be read");
+    store.fail_ranges(None);
     assert_eq!(grow("flexible").await.expect(200)["spec"]["resources"]["requests"]["storage"], "2Gi");
     assert_eq!(
         grow("fixed").await.rejection().2,
