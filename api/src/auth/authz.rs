@@ -35,7 +35,7 @@ pub struct Decision {
     pub reason: String,
     /// True if a webhook has forbidden the request, so that later authorizers were not asked.
     pub denied: bool,
-    /// The failure of a webhook, or empty.
+    /// The failure of a webhook or of the Node authorizer, or empty.
     pub error: String,
 }
 
@@ -107,8 +107,10 @@ impl Authorizer {
         let decision = self.authorize_after(of_node.as_ref(), attributes);
         match of_node {
             Some(Err(denial)) if !decision.allowed && denial.is_unrelated => {
-                let outcome = self.recheck(denial, attributes).boxed().await;
-                self.authorize_after(Some(&outcome), attributes)
+                match self.recheck(denial, attributes).boxed().await {
+                    Ok(outcome) => self.authorize_after(Some(&outcome), attributes),
+                    Err(error) => Decision { error, ..Decision::default() },
+                }
             }
             _ => decision,
         }
@@ -148,18 +150,18 @@ impl Authorizer {
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
-    /// has caught up and its pods are decoded.
-    async fn recheck(&self, denial: node::Denial, attributes: &Attributes<'_>) -> node::Outcome {
-        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return Err(denial) };
+    /// has caught up and its pods are decoded. Fails if the cache shows no relation and could not catch up.
+    async fn recheck(&self, denial: node::Denial, attributes: &Attributes<'_>) -> Result<node::Outcome, String> {
+        let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return Ok(Err(denial)) };
         if nodes.find_relation(node, attributes).await {
-            return Ok(());
+            return Ok(Ok(()));
         }
-        nodes.catch_up(attributes).await;
+        let caught_up = nodes.catch_up(attributes).await;
         // All decisions that have waited for the cache continue at the same time.
         if self.is_slow(attributes) {
             self.wait_for_turn(attributes.caller).await;
         }
-        if nodes.find_relation(node, attributes).await { Ok(()) } else { Err(denial) }
+        if nodes.find_relation(node, attributes).await { Ok(Ok(())) } else { caught_up.map(|()| Err(denial)) }
     }
 
     /// The decision of the Node authorizer; `None` if the user is not a node.

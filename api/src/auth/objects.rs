@@ -104,6 +104,10 @@ impl LiveObjects {
         if self.gone.lock().contains(uid) {
             return Ok(None);
         }
+        // Each request of a pod needs these two. On a server that does not lead the controllers, they can have no other reader.
+        if matches!(what, Bound::ServiceAccount | Bound::Pod) {
+            store.ensure_cache();
+        }
         let object = match store.cached_object(namespace, name) {
             Some(object) if object.uid() == uid => Some(object),
             _ => read(&self.reads, store, namespace, name).await?.filter(|object| object.uid() == uid),

@@ -9,6 +9,7 @@ use crate::auth::external::Authentication;
 use crate::auth::keys::SigningKey;
 use crate::auth::user::UserInfo;
 use crate::config::Access;
+use api_machinery::status::Status;
 use async_trait::async_trait;
 use jiff::civil::Date;
 use jsonwebtoken::Validation;
@@ -127,6 +128,11 @@ pub enum TokenError {
     /// The store could not be read, so the token may be valid.
     #[error("failed to look up the objects that the token is bound to: {0}")]
     Unavailable(String),
+}
+
+/// The response for [`TokenError::Unavailable`]. Clients retry it, while many take a 401 or a negative TokenReview as final.
+pub(crate) fn unavailable() -> Status {
+    Status::service_unavailable("failed to verify the token: the store cannot be read").with_retry_after(1)
 }
 
 /// Formats a list like Go: quoted and separated by spaces.

@@ -3,7 +3,7 @@
 //! Requests without credentials are anonymous if they are for the health and version endpoints. Others get 401.
 
 use crate::auth::UserInfo;
-use crate::auth::tokens::{Notice, TokenError, Tokens};
+use crate::auth::tokens::{self, Notice, TokenError, Tokens};
 use crate::auth::x509::Verifier;
 use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
@@ -32,7 +32,7 @@ impl Authenticator {
     /// The notice is set if the use of the token must be reported.
     ///
     /// # Errors
-    /// 401 without a reason; the reason is logged.
+    /// 401 without a reason; the reason is logged. 503 if a token cannot be verified because the store cannot be read.
     pub async fn authenticate(
         &self,
         peer: &Peer,
@@ -59,7 +59,7 @@ impl Authenticator {
                 Err(TokenError::Unavailable(error)) => {
                     metrics::unauthenticated("error");
                     tracing::warn!(peer = %peer.address, error, "failed to look up the objects that a token is bound to");
-                    return Err(Status::unauthorized("Unauthorized"));
+                    return Err(tokens::unavailable());
                 }
                 Err(error) => error.to_string(),
             },

@@ -2,7 +2,7 @@
 
 use super::Call;
 use crate::auth::authz::review;
-use crate::auth::tokens::TokenError;
+use crate::auth::tokens::{self, TokenError};
 use crate::filters::request_info::BRIEF_SELECTORS_BYTES_MAX;
 use crate::http::{Body, RequestBody};
 use crate::registry::Object;
@@ -87,6 +87,7 @@ impl Call<'_> {
         Ok(match self.handlers.tokens.verify(token, &audiences).await {
             Ok(verified) => json!({"authenticated": true, "user": review::user_info(&verified.user),
                 "audiences": verified.audiences}),
+            Err(TokenError::Unavailable(_)) => return Err(tokens::unavailable()),
             Err(TokenError::Foreign) => json!({"user": {}, "error": "invalid bearer token"}),
             Err(error) => json!({"user": {}, "error": format!("[invalid bearer token, {error}]")}),
         })

@@ -11,8 +11,6 @@ pub(crate) struct Gate {
     store: MemoryStore,
     is_open: watch::Sender<bool>,
     reads: AtomicUsize,
-    /// Makes reads of CustomResourceDefinitions fail as if the store had no leader.
-    pub(crate) fails_definitions: AtomicBool,
     pub(crate) has_lost_leader: AtomicBool,
 }
 
@@ -22,7 +20,6 @@ impl Gate {
             store: MemoryStore::new(),
             is_open: watch::Sender::new(true),
             reads: AtomicUsize::new(0),
-            fails_definitions: AtomicBool::new(false),
             has_lost_leader: AtomicBool::new(false),
         }
     }
@@ -63,11 +60,6 @@ macro_rules! delegate {
             async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
                 if request.key.ends_with(b"/counted") {
                     self.reads.fetch_add(1, Ordering::SeqCst);
-                }
-                if self.fails_definitions.load(Ordering::SeqCst)
-                    && String::from_utf8_lossy(&request.key).contains("/customresourcedefinitions")
-                {
-                    return Err(store_client::Error::NO_LEADER);
                 }
                 self.store.range(request).await
             }

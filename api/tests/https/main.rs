@@ -9,6 +9,7 @@ mod fairness;
 mod gate;
 mod leader;
 mod nodes;
+mod outage;
 mod pki;
 mod published;
 mod streams;
@@ -29,7 +30,6 @@ use pki::{Ca, Identity};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tower::ServiceExt;
 
@@ -516,10 +516,10 @@ async fn the_extension_of_tokens_can_be_switched_off() {
 
 #[tokio::test(start_paused = true)]
 async fn the_start_waits_for_a_store_that_fails_after_the_bootstrap() {
-    let store = Arc::new(gate::Gate::open());
-    store.fails_definitions.store(true, Ordering::SeqCst);
-    let mut starting = Box::pin(server_on(Arc::<gate::Gate>::clone(&store)));
+    let store = Arc::new(store_client::MemoryStore::new());
+    store.fail_ranges(Some("/registry/customresourcedefinitions"));
+    let mut starting = Box::pin(server_on(store.clone()));
     assert!(tokio::time::timeout(Duration::from_secs(60), &mut starting).await.is_err());
-    store.fails_definitions.store(false, Ordering::SeqCst);
+    store.fail_ranges(None);
     starting.await;
 }

@@ -39,7 +39,10 @@ impl Authorizer {
 
     async fn node_opinion(&self, attributes: &Attributes<'_>) -> Opinion {
         let outcome = match self.authorize_node(attributes) {
-            Some(Err(denial)) if denial.is_unrelated => Some(self.recheck(denial, attributes).await),
+            Some(Err(denial)) if denial.is_unrelated => match self.recheck(denial, attributes).await {
+                Ok(outcome) => Some(outcome),
+                Err(error) => return Opinion { error, ..Opinion::default() },
+            },
             outcome => outcome,
         };
         match outcome {

@@ -21,7 +21,7 @@ pub(crate) use pods::MIRROR_ANNOTATION;
 
 /// The namespace of the nodes' Leases.
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// Maximum time to wait for the newest pods before a request of a node is denied.
+/// Maximum time to wait for the newest pods before a request of a node fails.
 const CATCH_UP_SECONDS_MAX: u64 = 3;
 /// Pods of a node above which decisions about it take turns. A kubelet runs 110 by default, but a tenant can bind any number to it.
 const BRIEF_PODS_MAX: usize = 1_000;
@@ -73,8 +73,8 @@ impl NodeAuthorizer {
         self.authorize(node, attributes).is_ok()
     }
 
-    /// Waits until the caches that decide about the request are as new as this call, or for [`CATCH_UP_SECONDS_MAX`].
-    pub(super) async fn catch_up(&self, attributes: &Attributes<'_>) {
+    /// Waits until the caches that decide about the request are as new as this call. Fails after [`CATCH_UP_SECONDS_MAX`].
+    pub(super) async fn catch_up(&self, attributes: &Attributes<'_>) -> Result<(), String> {
         let caught_up = async {
             self.pods.catch_up().await?;
             match attributes.resource {
@@ -83,13 +83,8 @@ impl NodeAuthorizer {
             }
         };
         match tokio::time::timeout(Duration::from_secs(CATCH_UP_SECONDS_MAX), caught_up).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "failed to refresh the caches of pods and volumes; authorizing nodes by cached ones")
-            }
-            Err(_) => {
-                tracing::warn!("timed out refreshing the caches of pods and volumes; authorizing nodes by cached ones")
-            }
+            Ok(outcome) => outcome.map_err(|error| format!("failed to read the pods and volumes of the node: {error}")),
+            Err(_) => Err("timed out reading the pods and volumes of the node".to_owned()),
         }
     }
 

@@ -379,7 +379,7 @@ async fn decisions_about_a_node_with_many_pods_take_the_turns_of_their_caller() 
         "after the cache has caught up"
     );
     drop(turn);
-    assert!(recheck.await.is_err());
+    assert!(recheck.await.unwrap().is_err());
 }
 
 #[tokio::test]
