@@ -396,13 +396,16 @@ mod tests {
 
     #[tokio::test]
     async fn the_folder_of_a_new_volume_survives_a_power_loss() {
+        if crate::testing::skips_loop_devices() {
+            return;
+        }
         let root = tempfile::tempdir().unwrap();
         let shell = |script: &str| {
             std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status().unwrap().success()
         };
-        if !shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk") {
-            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
-        }
+        let is_mounted =
+            shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk");
+        assert!(is_mounted, "needs root, mkfs.ext4 and a loop device");
         let server = Server::with([(CLASS, json!({"metadata": {"name": "c"}, "provisioner": NAME}))]);
         let storage = root.path().join("disk/storage");
         let (outcome, _) = provision_in(&storage, server.client()).await;

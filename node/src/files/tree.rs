@@ -330,13 +330,14 @@ mod tests {
 
     #[test]
     fn nested_folders_are_removed_from_a_full_disk() {
+        if crate::testing::skips_loop_devices() {
+            return;
+        }
         let root = tempfile::tempdir().unwrap();
         // Not tmpfs, whose folders take no blocks.
         let script = "truncate -s 4M image; mkfs.ext4 -q -b 1024 -N 4096 image; mkdir disk; mount -o loop image disk";
         let mounted = std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
-        if !mounted.unwrap().success() {
-            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
-        }
+        assert!(mounted.unwrap().success(), "needs root, mkfs.ext4 and a loop device");
         let [disk, folder] = ["disk", "disk/volume"].map(|path| root.path().join(path));
         let full = (0..4096).find_map(|number| fs::create_dir_all(folder.join(format!("a/{number}/b/c"))).err());
         let (removed, is_left) = (remove(&folder), folder.exists());
