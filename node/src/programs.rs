@@ -1,9 +1,13 @@
 //! Runs programs of the machine, such as `mount` and `busctl`.
 
+use crate::files::by_descriptor;
 use node_cri::supervise::find_program;
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsStr;
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -37,8 +41,18 @@ pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], inpu
 }
 
 /// As [`run`], but blocks and has no time limit. For programs that must not be interrupted, such as `mkfs`.
-pub(crate) fn run_blocking(program: &str, arguments: &[&str]) -> io::Result<String> {
-    standard_output(program, &command(program)?.args(arguments).output()?)
+///
+/// The program outlives this process, and keeps the lock of `locked` until it ends.
+pub(crate) fn run_blocking(program: &str, arguments: &[&str], locked: &File) -> io::Result<String> {
+    // A write to a pipe would kill the program after the end of this process.
+    let [stdout, stderr] = ["stdout", "stderr"].map(|name| memfd_create(name, MemfdFlags::CLOEXEC));
+    let (stdout, stderr) = (stdout?, stderr?);
+    let mut command = command(program)?;
+    command.args(arguments).stdin(locked.try_clone()?).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
+    // An interrupt in the terminal does not reach another group.
+    let status = command.process_group(0).status()?;
+    let (stdout, stderr) = (fs::read(by_descriptor(&stdout))?, fs::read(by_descriptor(&stderr))?);
+    standard_output(program, &Output { status, stdout, stderr })
 }
 
 fn command(program: &str) -> io::Result<std::process::Command> {
@@ -89,6 +103,14 @@ mod tests {
     use rustix::fs::{CWD, Mode, mkfifoat};
     use tokio::io::AsyncReadExt;
     use tokio::net::unix::pipe;
+
+    #[test]
+    fn a_program_that_must_not_be_interrupted_has_the_lock_and_no_pipes() {
+        let locked = tempfile::NamedTempFile::new().unwrap();
+        let script = "test /dev/stdin -ef \"$0\" && test -f /dev/stdout && test -f /dev/stderr && echo done";
+        let output = run_blocking("sh", &["-c", script, locked.path().to_str().unwrap()], locked.as_file());
+        assert_eq!(output.unwrap(), "done\n");
+    }
 
     #[tokio::test]
     async fn the_helpers_of_an_abandoned_program_end_with_it() {

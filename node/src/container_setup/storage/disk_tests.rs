@@ -3,6 +3,7 @@
 use super::*;
 use crate::programs::run;
 use crate::testing::{self, api::FakeApi};
+use futures::stream::{FuturesUnordered, StreamExt};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -61,6 +62,23 @@ async fn a_pod_with_a_read_only_claim_does_not_format_the_disk() {
     setup.ensure_volumes(&reader, &[], &mut State::default()).await.unwrap();
 }
 
+#[tokio::test]
+async fn only_one_pod_waits_for_a_disk_that_hangs() {
+    let Some(disk) = Disk::new(&[]).await else { return };
+    // As the `mkfs` of an earlier agent.
+    let program = fs::File::open(&disk.path).unwrap();
+    program.lock().unwrap();
+    let mut attempts: FuturesUnordered<_> = (0..3).map(|_| disk.mount(json!({}), "volumeMounts")).collect();
+    for _ in 0..2 {
+        let outcome = tokio::time::timeout(Duration::from_secs(60), attempts.next()).await.expect("an attempt ends");
+        assert!(outcome.unwrap().unwrap_err().ends_with("is still in progress"));
+    }
+    program.unlock().unwrap();
+    attempts.next().await.unwrap().unwrap();
+    disk.remove_pod();
+    disk.mount(json!({}), "volumeMounts").await.unwrap();
+}
+
 /// A loop device, and the folder of a node.
 struct Disk {
     root: TempDir,
@@ -71,11 +89,14 @@ struct Disk {
 impl Disk {
     /// A disk with these bytes, followed by zeros. `None` if the test must be skipped.
     async fn new(start: &[u8]) -> Option<Self> {
+        if testing::skips_loop_devices() {
+            return None;
+        }
         let root = tempfile::tempdir().unwrap();
         let image = root.path().join("image");
         fs::write(&image, [start, &vec![0; 4 << 20]].concat()).unwrap();
         let path = run("losetup", &["--find", "--show", image.to_str().unwrap()]).await;
-        let path = path.inspect_err(|error| eprintln!("skipped: {error}")).ok()?.trim().to_owned();
+        let path = path.expect("root and a loop device").trim().to_owned();
         // The kernel detaches the device when it is closed.
         let open = fs::File::open(&path).unwrap();
         run("losetup", &["--detach", &path]).await.unwrap();

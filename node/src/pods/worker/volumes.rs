@@ -8,12 +8,15 @@ use crate::pods::plan::Plan;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Time that work in volumes gets after the deletion or eviction of its pod. Work that does not hang ends within it, and is
 /// therefore not interrupted halfway.
 const LAST_WORK_MAX: Duration = Duration::from_secs(2);
+/// Time between two events about volumes that are still being set up, as in the kubelet.
+const SLOW_EVENT_PERIOD: Duration = Duration::from_secs(2 * 60);
 
 impl Worker {
     /// As [`Self::unless_ending`], for work in the pod's volumes. It can hang for any time, for example on an NFS server.
@@ -36,7 +39,13 @@ impl Worker {
         let Some(setup) = self.shared.setup.clone() else { return Ok(true) };
         let ips = observed.sandbox().map(|sandbox| sandbox.ips.clone()).unwrap_or_default();
         let mut state = std::mem::take(&mut self.volumes);
-        let outcome = self.unless_stuck(Box::pin(setup.ensure_volumes(pod, &ips, &mut state))).await;
+        let work = Box::pin(async {
+            tokio::select! {
+                outcome = setup.ensure_volumes(pod, &ips, &mut state) => outcome,
+                never = self.report_slow_volumes(pod) => match never {},
+            }
+        });
+        let outcome = self.unless_stuck(work).await;
         self.volumes = state;
         let Err(error) = outcome? else {
             self.volume_error = None;
@@ -50,6 +59,15 @@ impl Worker {
             self.report(pod, observed, plan, now).await?;
         }
         Ok(self.volumes.is_made())
+    }
+
+    async fn report_slow_volumes(&self, pod: &Pod) -> Infallible {
+        loop {
+            tokio::time::sleep(SLOW_EVENT_PERIOD).await;
+            let message =
+                "Unable to attach or mount volumes: still waiting for a disk, a driver or the change to the fsGroup";
+            self.shared.recorder.pod(pod, None, true, "FailedMount", message.to_owned());
+        }
     }
 
     /// Shortest time until the volumes are tried again. It equals the age of their error, so it doubles with each retry, as in the
