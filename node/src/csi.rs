@@ -5,8 +5,11 @@
 //! tear down:  unpublish, unstage unless another pod has a record of the volume, remove the record
 //! ```
 //!
-//! The records in the folders of pods are the only state. Each exists before the first call and until after the last, and all
-//! calls are idempotent, so the agent may crash at any step.
+//! The records in the folders of pods, and the staging folders, are the only state. Each exists before the first call and until
+//! after the last, and all calls are idempotent, so the agent may crash at any step.
+//!
+//! A step is undone only if it may have had an effect. A driver that rejects a volume also rejects its release, and the pod could then
+//! never be deleted.
 
 mod driver;
 mod expansion;
@@ -26,8 +29,7 @@ use messages::Release;
 use parking_lot::Mutex;
 use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{OwnedMutexGuard, watch};
 
@@ -79,18 +81,19 @@ impl Csi {
 
     /// `is_last` is false if the pod has further records of the same volume.
     async fn release(&self, record: &Record, is_last: bool) -> Result<(), String> {
-        let (_lock, driver) = (self.lock(record).await, self.driver(&record.driver)?);
-        let request = |path: PathBuf| Release { volume_id: record.handle.clone(), path: driver.path(&path) };
-        driver.run("NodeUnpublishVolume", request(record.target())).await?;
-        let (name, staging) = (record.unique_name(), self.root.join(record.staging()));
-        let is_staged = driver.can(Ability::Stage) && staging.parent().is_some_and(|folder| folder.exists());
+        let (_lock, name) = (self.lock(record).await, record.unique_name());
+        if !record.is_unpublished(&self.root) {
+            self.undo("NodeUnpublishVolume", record, &record.target()).await?;
+        }
+        let is_staged = record.may_be_staged(&self.root) && self.driver(&record.driver)?.can(Ability::Stage);
         let is_reported = self.in_use.borrow().contains(&name);
         // A pod can have thousands of inline volumes, or name one claim as often. Neither causes a scan for each record.
-        let is_unused = is_last && (is_staged || is_reported) && !self.is_shared(record).await?;
+        let is_unused = is_last
+            && (is_staged || is_reported)
+            && self.records_of_volume(record).await?.iter().all(|other| other == record);
         if is_unused && is_staged {
-            driver.run("NodeUnstageVolume", request(record.staging())).await?;
-            // Only empty folders are removed: files in them could be those of the volume.
-            staging.ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
+            self.undo("NodeUnstageVolume", record, &record.staging()).await?;
+            record.remove_staging(&self.root);
         }
         record.remove(&self.root).map_err(shown)?;
         if is_unused {
@@ -99,11 +102,16 @@ impl Csi {
         Ok(())
     }
 
-    /// True if the volume has another record. Reads the records of all pods.
-    async fn is_shared(&self, record: &Record) -> Result<bool, String> {
+    async fn undo(&self, method: &str, record: &Record, path: &Path) -> Result<(), String> {
+        let driver = self.driver(&record.driver)?;
+        Ok(driver.run(method, Release { volume_id: record.handle.clone(), path: driver.path(path) }).await?)
+    }
+
+    /// The records with the same volume as this one. Reads the records of all pods.
+    async fn records_of_volume(&self, record: &Record) -> Result<Vec<Record>, String> {
         let root = self.root.clone();
         let all: Vec<Record> = blocking(move || Record::of_node(&root).into_iter().collect()).await.map_err(shown)?;
-        Ok(all.iter().any(|other| other != record && other.handle == record.handle && other.driver == record.driver))
+        Ok(all.into_iter().filter(|other| other.handle == record.handle && other.driver == record.driver).collect())
     }
 
     fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {

@@ -3,18 +3,48 @@
 use crate::files::by_descriptor;
 use prost::Message;
 use rustix::fs::{Mode, OFlags};
+use std::error::Error as _;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 /// Default time limit of a call, as in the kubelet for CSI.
-const CALL_MAX: Duration = Duration::from_secs(2 * 60);
+pub(crate) const CALL_MAX: Duration = Duration::from_secs(2 * 60);
 /// Time limit of [`is_listening`].
 const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// A failed call.
+pub(crate) struct Failure {
+    pub(crate) message: String,
+    /// The code with which the plugin has ended the operation. `None` if the operation may have succeeded or may still be running.
+    pub(crate) final_code: Option<Code>,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self { message, final_code: None }
+    }
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.message
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
+        // A status with a source is an error of the connection, whatever its code.
+        let is_uncertain = status.source().is_some()
+            || matches!(status.code(), Aborted | Cancelled | DeadlineExceeded | ResourceExhausted | Unavailable);
+        Self { final_code: (!is_uncertain).then_some(status.code()), message: error_message(status) }
+    }
+}
 
 pub(crate) async fn call<R: Message + Default + 'static>(
     socket: &Path,
@@ -30,14 +60,23 @@ pub(crate) async fn call_within<R: Message + Default + 'static>(
     method: &str,
     request: impl Message + 'static,
 ) -> Result<R, String> {
+    Ok(call_with_code(limit, socket, method, request).await?)
+}
+
+pub(crate) async fn call_with_code<R: Message + Default + 'static>(
+    limit: Duration,
+    socket: &Path,
+    method: &str,
+    request: impl Message + 'static,
+) -> Result<R, Failure> {
     let method = method.parse().expect("the methods are literals");
     let response = async {
         let (mut client, _file) = connect(socket).await?;
         let mut request = Request::new(request);
         request.set_timeout(limit);
-        client.unary(request, method, ProstCodec::default()).await.map_err(error_message)
+        client.unary(request, method, ProstCodec::default()).await.map_err(Failure::from)
     };
-    let response = tokio::time::timeout(limit, response).await.map_err(|_| "context deadline exceeded")?;
+    let response = tokio::time::timeout(limit, response).await.map_err(|_| "context deadline exceeded".to_owned())?;
     Ok(response?.into_inner())
 }
 

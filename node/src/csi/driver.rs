@@ -1,7 +1,7 @@
 //! Calls a CSI driver over gRPC on its unix socket.
 
 use super::messages::{Capabilities, NodeInfo};
-use crate::rpc::call;
+use crate::rpc::{CALL_MAX, Failure, call_with_code};
 use crate::volumes::{KUBELET_ROOT, on_node};
 use prost::Message;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ impl Driver {
     }
 
     /// Calls a method whose response has nothing of interest.
-    pub(super) async fn run(&self, method: &str, request: impl Message + 'static) -> Result<(), String> {
+    pub(super) async fn run(&self, method: &str, request: impl Message + 'static) -> Result<(), Failure> {
         self.call(method, request).await
     }
 
@@ -53,8 +53,8 @@ impl Driver {
         &self,
         method: &str,
         request: impl Message + 'static,
-    ) -> Result<R, String> {
-        let response = call(&self.socket, &format!("/csi.v1.Node/{method}"), request).await;
-        response.map_err(|error| format!("{method}: {error}"))
+    ) -> Result<R, Failure> {
+        let response = call_with_code(CALL_MAX, &self.socket, &format!("/csi.v1.Node/{method}"), request).await;
+        response.map_err(|failure| Failure { message: format!("{method}: {}", failure.message), ..failure })
     }
 }

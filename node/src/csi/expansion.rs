@@ -5,21 +5,25 @@ use super::messages::{CapacityRange, Expand, Publish};
 use super::{Csi, Volume};
 use crate::api_request::request;
 use crate::pods::resources::{List, read};
+use crate::rpc::Failure;
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
+use tonic::Code;
 
 /// The condition with which the resizer hands a claim over to the node.
 const PENDING: &str = "FileSystemResizePending";
+const ERROR: &str = "NodeResizeError";
+const IN_PROGRESS: &str = "NodeResizeInProgress";
 
 impl Csi {
     pub(super) async fn expand(&self, driver: &Driver, volume: &Volume, publish: Publish) -> Result<(), String> {
         let Some(claim) = volume.claim.as_ref().filter(|_| !publish.readonly) else { return Ok(()) };
-        let mut conditions = claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
-        let storage = |list: Option<&List>| read(list).remove("storage");
-        let is_pending = conditions.iter().any(|condition| condition.type_ == PENDING);
-        let Some(size) = storage(volume.spec.capacity.as_ref()).filter(|_| is_pending) else { return Ok(()) };
+        let Some(size) = storage(volume.spec.capacity.as_ref()).filter(|_| waits_for_node(claim)) else {
+            return Ok(());
+        };
         if driver.can(Ability::Expand) {
             let expand = Expand {
                 volume_id: publish.volume_id,
@@ -29,17 +33,64 @@ impl Csi {
                 volume_capability: publish.volume_capability,
                 secrets: self.secrets(volume.source.node_expand_secret_ref.as_ref()).await?,
             };
-            driver.run("NodeExpandVolume", expand).await?;
+            if let Err(failure) = driver.run("NodeExpandVolume", expand).await {
+                return self.report_failure(claim, failure).await;
+            }
         }
-        conditions.retain(|condition| ![PENDING, "Resizing", "NodeResizeError"].contains(&condition.type_.as_str()));
-        let patch = Patch::Merge(json!({
-            "metadata": {"resourceVersion": claim.metadata.resource_version},
-            "status": {"capacity": {"storage": size.to_string()}, "conditions": conditions, "allocatedResourceStatuses": null},
-        }));
+        let conditions = conditions_without(claim, &[PENDING, "Resizing", ERROR]);
+        let capacity = json!({"storage": size.to_string()});
+        let status = json!({"capacity": capacity, "conditions": conditions, "allocatedResourceStatuses": null});
+        self.patch_claim(claim, status).await
+    }
+
+    /// Writes the driver's error to the claim. Succeeds if a retry is of no use, so that the pod starts with the old size.
+    async fn report_failure(&self, claim: &PersistentVolumeClaim, failure: Failure) -> Result<(), String> {
+        let Some(code) = failure.final_code else { return Err(failure.message) };
+        // The resizer accepts a reduced request only after the node has given up.
+        let is_infeasible =
+            matches!(code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound) || is_reduced(claim);
+        let mut conditions = conditions_without(claim, &[ERROR]);
+        let message = format!("failed to expand pvc with {}", failure.message);
+        conditions.push(json!({"type": ERROR, "status": "True", "message": message}));
+        let state = if is_infeasible { "NodeResizeInfeasible" } else { IN_PROGRESS };
+        let status = json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}});
+        self.patch_claim(claim, status).await?;
+        // `FailedPrecondition` means that the driver cannot expand a volume that is in use.
+        if is_infeasible || code == Code::FailedPrecondition { Ok(()) } else { Err(failure.message) }
+    }
+
+    async fn patch_claim(&self, claim: &PersistentVolumeClaim, status: Value) -> Result<(), String> {
+        let metadata = json!({"resourceVersion": claim.metadata.resource_version});
+        let patch = Patch::Merge(json!({"metadata": metadata, "status": status}));
         let claims =
             Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
         request("update the claim", claims.patch_status(&claim.name_any(), &PatchParams::default(), &patch))
             .await
             .map(drop)
     }
+}
+
+fn waits_for_node(claim: &PersistentVolumeClaim) -> bool {
+    let Some(status) = &claim.status else { return false };
+    match status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage")) {
+        Some(state) => state == "NodeResizePending" || state == IN_PROGRESS,
+        // Older resizers set only the condition.
+        None => status.conditions.iter().flatten().any(|condition| condition.type_ == PENDING),
+    }
+}
+
+/// True if the claim now requests less than the size of its current expansion.
+fn is_reduced(claim: &PersistentVolumeClaim) -> bool {
+    let requested = storage(claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
+    let allocated = storage(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
+    requested.zip(allocated).is_some_and(|(requested, allocated)| requested.value() < allocated.value())
+}
+
+fn conditions_without(claim: &PersistentVolumeClaim, types: &[&str]) -> Vec<Value> {
+    let all = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    all.filter(|condition| !types.contains(&condition.type_.as_str())).map(|condition| json!(condition)).collect()
+}
+
+fn storage(list: Option<&List>) -> Option<Quantity> {
+    read(list).remove("storage")
 }

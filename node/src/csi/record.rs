@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 const KIND: &str = "csi";
 const FILE: &str = "vol_data.json";
+/// An empty file beside the record. It exists while no call of `NodePublishVolume` can have had an effect.
+const UNPUBLISHED: &str = "unpublished";
 const TARGET: &str = "mount";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,11 +67,31 @@ impl Record {
         }
         blocking_in_place(|| {
             fs::create_dir_all(&folder)?;
+            self.set_unpublished(root, true)?;
             let mut file = File::create(&new)?;
             file.write_all(&serde_json::to_vec(self)?)?;
             file.sync_all()?;
             fs::rename(new, path)
         })
+    }
+
+    pub(super) fn is_unpublished(&self, root: &Path) -> bool {
+        root.join(self.folder()).join(UNPUBLISHED).exists()
+    }
+
+    pub(super) fn set_unpublished(&self, root: &Path, is_unpublished: bool) -> io::Result<()> {
+        let path = root.join(self.folder()).join(UNPUBLISHED);
+        if is_unpublished { fs::write(path, "") } else { if_present(fs::remove_file(path)).map(drop) }
+    }
+
+    /// True if a call of `NodeStageVolume` may have had an effect. The driver itself can remove the innermost folder.
+    pub(super) fn may_be_staged(&self, root: &Path) -> bool {
+        root.join(self.staging()).parent().is_some_and(Path::exists)
+    }
+
+    /// Removes only empty folders: files in them could be those of the volume.
+    pub(super) fn remove_staging(&self, root: &Path) {
+        root.join(self.staging()).ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
     }
 
     pub(super) fn remove(&self, root: &Path) -> io::Result<()> {

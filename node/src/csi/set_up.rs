@@ -9,7 +9,7 @@ use crate::api_request::{API_MAX, request};
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
-use crate::volumes::{in_volumes, tokens};
+use crate::volumes::{in_volumes, mounts, tokens};
 use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
@@ -58,12 +58,12 @@ impl Csi {
         if !is_published || rules.requires_republish == Some(true) {
             publish.secrets = self.secrets(volume.source.node_publish_secret_ref.as_ref()).await?;
             self.add_tokens(pod, &rules, &mut publish).await?;
-            record.write(&self.root).map_err(shown)?;
+            self.write_record(&record).await?;
             publish.publish_context = self.until_attached(&record).await?;
             if is_staged && !is_published {
                 self.stage(&driver, &record, volume, publish.clone()).await?;
             }
-            driver.run("NodePublishVolume", publish.clone()).await?;
+            self.publish(&driver, &record, publish.clone()).await?;
         }
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
             let target = self.root.join(record.target());
@@ -74,15 +74,46 @@ impl Csi {
         self.expand(&driver, volume, publish).await
     }
 
+    async fn write_record(&self, record: &Record) -> Result<(), String> {
+        let name = record.unique_name();
+        // A pod waits for an attachment until a CSIDriver declares that none is needed. The controller must then be able to delete it.
+        let is_outdated =
+            !record.is_attached && self.in_use.borrow().contains(&name) && record.is_unpublished(&self.root);
+        if is_outdated {
+            record.remove(&self.root).map_err(shown)?;
+        }
+        record.write(&self.root).map_err(shown)?;
+        if is_outdated && !self.records_of_volume(record).await?.iter().any(|other| other.is_attached) {
+            self.in_use.send_if_modified(|names| names.remove(&name));
+        }
+        Ok(())
+    }
+
     async fn stage(&self, driver: &Driver, record: &Record, volume: &Volume, publish: Publish) -> Result<(), String> {
-        let folder = self.root.join(record.staging());
-        blocking(move || std::fs::create_dir_all(folder)).await.map_err(shown)?;
         let Publish { volume_id, publish_context, staging_target_path, volume_capability, .. } = publish;
         let secrets = self.secrets(volume.source.node_stage_secret_ref.as_ref()).await?;
         let volume_context = volume.source.volume_attributes.clone().unwrap_or_default();
         let stage =
             Stage { volume_id, publish_context, staging_target_path, volume_capability, secrets, volume_context };
-        driver.run("NodeStageVolume", stage).await
+        let (folder, is_first) = (self.root.join(record.staging()), !record.may_be_staged(&self.root));
+        blocking(move || std::fs::create_dir_all(folder)).await.map_err(shown)?;
+        let Err(failure) = driver.run("NodeStageVolume", stage).await else { return Ok(()) };
+        if is_first && failure.final_code.is_some() {
+            record.remove_staging(&self.root);
+        }
+        Err(failure.message)
+    }
+
+    async fn publish(&self, driver: &Driver, record: &Record, publish: Publish) -> Result<(), String> {
+        let is_first = record.is_unpublished(&self.root);
+        record.set_unpublished(&self.root, false).map_err(shown)?;
+        let Err(failure) = driver.run("NodePublishVolume", publish).await else { return Ok(()) };
+        // A driver can fail after it has mounted the volume.
+        let target = self.root.join(record.target());
+        if is_first && failure.final_code.is_some() && !mounts::is_mounted_async(&target).await.map_err(shown)? {
+            record.set_unpublished(&self.root, true).map_err(shown)?;
+        }
+        Err(failure.message)
     }
 
     /// Returns the metadata of the volume's attachment.

@@ -7,15 +7,19 @@ use axum::extract::{Request, State};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use prost::Message;
 use serde_json::{Value, from_value, json};
-use std::path::Path;
+use std::fs;
 use tokio::task::JoinSet;
+use tonic::Code;
 
 /// Method and message of each call.
 type Calls = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
+/// The methods that fail. With `Code::Ok`, the response breaks off as in a crash of the driver.
+type Failures = Arc<Mutex<BTreeMap<&'static str, Code>>>;
+
 const IN_USE: &str = "kubernetes.io/csi/disks^h";
 
-async fn serve(State(calls): State<Calls>, request: Request) -> axum::response::Response {
+async fn serve(State((calls, failures)): State<(Calls, Failures)>, request: Request) -> axum::response::Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     let message = match method.as_str() {
@@ -40,7 +44,16 @@ async fn serve(State(calls): State<Calls>, request: Request) -> axum::response::
         }
         _ => Vec::new(),
     };
+    let failure = failures.lock().get(method.as_str()).copied();
     calls.lock().push((method, body[5..].to_vec()));
+    match failure {
+        Some(Code::Ok) => {
+            let broken = futures::stream::iter([Err::<Vec<u8>, _>("crash")]);
+            return axum::response::Response::new(axum::body::Body::from_stream(broken));
+        }
+        Some(code) => return tonic::Status::new(code, "failure").into_http(),
+        None => {}
+    }
     let framed = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
     let trailers = [("grpc-status".parse().unwrap(), 0.into())].into_iter().collect();
     let body = http_body_util::BodyExt::with_trailers(axum::body::Body::from(framed), async { Some(Ok(trailers)) });
@@ -51,6 +64,7 @@ struct Node {
     csi: Arc<Csi>,
     api: FakeApi,
     calls: Calls,
+    failures: Failures,
     _tasks: JoinSet<()>,
 }
 
@@ -70,7 +84,8 @@ impl Node {
         crate::files::tree::remove(&socket).unwrap();
         fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let (listener, calls) = (tokio::net::UnixListener::bind(socket).unwrap(), Calls::default());
-        let router = axum::Router::new().fallback(serve).with_state(Arc::clone(&calls));
+        let failures = Failures::default();
+        let router = axum::Router::new().fallback(serve).with_state((Arc::clone(&calls), Arc::clone(&failures)));
         let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
         let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
         tasks.spawn(async { axum::serve(listener, router).await.unwrap() });
@@ -81,7 +96,7 @@ impl Node {
             drivers,
             json!([{"name": "disks", "nodeID": "id", "topologyKeys": ["zone"], "allocatable": {"count": 3}}])
         );
-        let node = Self { csi, api, calls, _tasks: tasks };
+        let node = Self { csi, api, calls, failures, _tasks: tasks };
         assert!(node.last::<RegistrationStatus>().plugin_registered);
         node.take_calls();
         node
@@ -226,4 +241,87 @@ async fn a_missing_csi_node_is_created_again() {
     let limit = std::time::Duration::from_secs(6 * 60);
     assert!(tokio::time::timeout(limit, csi.register_plugins(&hardware)).await.is_err());
     assert_eq!(api.writes().iter().filter(|write| write.path.ends_with("/csinodes")).count(), 2);
+}
+
+#[tokio::test]
+async fn only_calls_that_may_have_had_an_effect_are_undone() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    let both = "NodeUnpublishVolume NodeUnstageVolume";
+    let cases = [
+        (false, "NodeStageVolume", Code::NotFound, ""),
+        (false, "NodeStageVolume", Code::DeadlineExceeded, "NodeUnstageVolume"),
+        (false, "NodePublishVolume", Code::Internal, "NodeUnstageVolume"),
+        (false, "NodePublishVolume", Code::Aborted, both),
+        (false, "NodePublishVolume", Code::Ok, both),
+        (true, "NodeStageVolume", Code::NotFound, both),
+        (true, "NodePublishVolume", Code::NotFound, both),
+    ];
+    for (has_succeeded_before, method, code, undone) in cases {
+        let set_up = async || node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await;
+        if has_succeeded_before {
+            set_up().await.unwrap();
+        }
+        node.failures.lock().insert(method, code);
+        set_up().await.unwrap_err();
+        set_up().await.unwrap_err();
+        node.failures.lock().clear();
+        node.take_calls();
+        node.csi.tear_down("a").await.unwrap();
+        assert_eq!(node.take_calls().join(" "), undone, "{method} {code:?}");
+        assert!(node.csi.in_use().borrow().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_volume_that_was_never_staged_is_released_without_its_driver() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    node.failures.lock().insert("NodeStageVolume", Code::NotFound);
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap_err();
+    Csi::new(node.api.client(), root.path().to_owned(), "n1".into()).tear_down("a").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_failed_expansion_is_reported_and_an_impossible_one_does_not_block_the_pod() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    let cases = [
+        (Code::OutOfRange, "2Ki", true, "NodeResizeInfeasible"),
+        (Code::FailedPrecondition, "2Ki", true, "NodeResizeInProgress"),
+        (Code::Internal, "2Ki", false, "NodeResizeInProgress"),
+        (Code::Internal, "1Ki", true, "NodeResizeInfeasible"),
+    ];
+    for (code, requested, starts, state) in cases {
+        node.failures.lock().insert("NodeExpandVolume", code);
+        let conditions = json!([{"type": "FileSystemResizePending"}]);
+        let mut volume = persistent(json!({"conditions": conditions, "allocatedResources": {"storage": "2Ki"}}));
+        volume.claim.as_mut().unwrap().spec =
+            from_value(json!({"resources": {"requests": {"storage": requested}}})).unwrap();
+        assert_eq!(node.csi.set_up(&pod("a"), "v", &volume, false).await.is_ok(), starts, "{code:?}");
+        let status = node.api.writes().pop().unwrap().body["status"].take();
+        assert_eq!(status["allocatedResourceStatuses"]["storage"], state);
+        assert_eq!((&status["conditions"][1]["type"], &status["capacity"]), (&json!("NodeResizeError"), &Value::Null));
+
+        node.failures.lock().clear();
+        node.take_calls();
+        node.csi.set_up(&pod("a"), "v", &persistent(status), true).await.unwrap();
+        assert_eq!(node.take_calls().is_empty(), state == "NodeResizeInfeasible");
+    }
+}
+
+#[tokio::test]
+async fn a_waiting_pod_releases_an_attachment_that_the_driver_does_not_need() {
+    let (root, volume) = (tempfile::tempdir().unwrap(), persistent(Value::Null));
+    let node = Node::start(root.path(), json!({})).await;
+    node.failures.lock().insert("NodeStageVolume", Code::NotFound);
+    for uid in ["a", "b"] {
+        node.csi.set_up(&pod(uid), "v", &volume, false).await.unwrap_err();
+    }
+    drop(node);
+    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    for (uid, is_in_use) in [("a", true), ("b", false)] {
+        node.csi.set_up(&pod(uid), "v", &volume, false).await.unwrap();
+        assert_eq!(node.csi.in_use().borrow().contains(IN_USE), is_in_use);
+    }
 }

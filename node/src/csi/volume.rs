@@ -27,7 +27,7 @@ pub(crate) struct Volume {
     pub(crate) source: CSIPersistentVolumeSource,
     /// Empty for an inline volume.
     pub(crate) spec: PersistentVolumeSpec,
-    /// Only name, namespace, resourceVersion and conditions. `None` for an inline volume.
+    /// Only name, namespace, resourceVersion and the state of its expansion. `None` for an inline volume.
     pub(crate) claim: Option<PersistentVolumeClaim>,
 }
 

@@ -10,12 +10,13 @@ use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name};
 use k8s_openapi::api::core::v1::{
-    NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimStatus, Pod,
+    NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
+    PersistentVolumeClaimStatus, Pod, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, Client};
 use rustix::fs::{CWD, Mode, OFlags, openat};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -145,9 +146,7 @@ fn source(volume: PersistentVolume, claim: PersistentVolumeClaim) -> Result<Boun
     if let Some(source) = spec.csi.take() {
         // The result is kept for each volume of a pod, and thousands of them can name the same claim. Its owner can make the
         // claim large, and the access modes too, which provisioners copy.
-        let ObjectMeta { name, namespace, resource_version, .. } = claim.metadata;
-        let metadata = ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() };
-        let claim = PersistentVolumeClaim { metadata, spec: None, status: claim.status.map(only_conditions) };
+        let claim = for_expansion(claim);
         let mut seen = BTreeSet::new();
         if let Some(modes) = &mut spec.access_modes {
             modes.retain(|mode| seen.insert(mode.clone()));
@@ -168,8 +167,25 @@ fn mount_options(volume: &PersistentVolume) -> Vec<String> {
     options.split(',').filter(|option| !option.is_empty()).map(str::to_owned).collect()
 }
 
-fn only_conditions(status: PersistentVolumeClaimStatus) -> PersistentVolumeClaimStatus {
-    PersistentVolumeClaimStatus { conditions: status.conditions, ..PersistentVolumeClaimStatus::default() }
+/// The parts of a claim that the expansion of its volume needs.
+fn for_expansion(claim: PersistentVolumeClaim) -> PersistentVolumeClaim {
+    let ObjectMeta { name, namespace, resource_version, .. } = claim.metadata;
+    let metadata = ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() };
+    let spec = claim.spec.and_then(|spec| spec.resources).map(|resources| PersistentVolumeClaimSpec {
+        resources: Some(VolumeResourceRequirements { requests: only_storage(resources.requests), limits: None }),
+        ..PersistentVolumeClaimSpec::default()
+    });
+    let status = claim.status.map(|status| PersistentVolumeClaimStatus {
+        conditions: status.conditions,
+        allocated_resources: only_storage(status.allocated_resources),
+        allocated_resource_statuses: only_storage(status.allocated_resource_statuses),
+        ..PersistentVolumeClaimStatus::default()
+    });
+    PersistentVolumeClaim { metadata, spec, status }
+}
+
+fn only_storage<T>(all: Option<BTreeMap<String, T>>) -> Option<BTreeMap<String, T>> {
+    Some([all?.remove_entry("storage")?].into())
 }
 
 /// Mounts a volume on `target`, unless something is mounted there. `group` is the `fsGroup` of the pod.
@@ -252,12 +268,14 @@ mod tests {
     #[test]
     fn a_csi_volume_keeps_only_the_needed_parts_of_its_claim() {
         let needed = json!({"metadata": {"namespace": "n", "name": "c", "resourceVersion": "7"},
-            "status": {"conditions": [{"type": "Resizing", "status": "True"}]}});
+            "spec": {"resources": {"requests": {"storage": "1"}}},
+            "status": {"conditions": [{"type": "Resizing", "status": "True"}], "allocatedResources": {"storage": "2"},
+                "allocatedResourceStatuses": {"storage": "NodeResizePending"}}});
         let modes = json!(["ReadWriteOnce", "ReadOnlyMany", "ReadWriteOnce"]);
         let volume = json!({"spec": {"accessModes": modes, "csi": {"driver": "d", "volumeHandle": "h"}}});
         let mut claim = needed.clone();
         claim["metadata"]["annotations"] = json!({"large": "text"});
-        claim["spec"] = json!({"accessModes": modes});
+        claim["spec"] = json!({"accessModes": modes, "resources": {"requests": {"storage": "1", "other": "1"}}});
         claim["status"]["accessModes"] = modes;
         let found = source(serde_json::from_value(volume).unwrap(), serde_json::from_value(claim).unwrap());
         let Ok(Bound::Remote(Remote::Csi(found))) = found else { panic!("no CSI volume") };
