@@ -12,9 +12,11 @@ use super::resources::{self, List, Size};
 use crate::options::Capacity;
 use api_machinery::amounts::Amounts;
 use api_machinery::quantity::Quantity;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use node_cri::ContainerStatus;
 use serde_json::json;
+use std::cmp::Reverse;
 
 /// Reason and message of a condition about a resize.
 pub(crate) type Obstacle = (&'static str, String);
@@ -48,6 +50,15 @@ impl Pinned {
         (is_changed && resources::qos_class(desired) == "Guaranteed")
             .then(|| ("Infeasible", format!("Resize is infeasible for Guaranteed Pods alongside {}", self.policy)))
     }
+}
+
+/// Sorts deferred resizes as the kubelet does: higher priorities first, then Guaranteed pods, then those that have waited longer.
+pub(crate) fn rank(pod: &Pod) -> impl Ord + use<> {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let since =
+        conditions.find(|one| one.type_ == "PodResizePending").and_then(|one| one.last_transition_time.as_ref());
+    let since = since.map_or(Timestamp::MAX, |time| time.0);
+    (Reverse(resources::priority(pod)), resources::qos_class(pod) != "Guaranteed", since)
 }
 
 pub(crate) fn has_same_resources(a: &Pod, b: &Pod) -> bool {

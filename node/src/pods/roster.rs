@@ -92,12 +92,12 @@ impl Roster {
         }
     }
 
-    /// Allocates the deferred resizes that fit now, those of pods with a higher priority first.
+    /// Allocates the deferred resizes that fit now, in the order of [`resize::rank`].
     pub(crate) fn retry_resizes(&self, allocatable: &Capacity) {
         let mut entries = self.0.lock();
         let deferred = entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))));
         let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
-        deferred.sort_by_key(|pod| std::cmp::Reverse(resources::priority(pod)));
+        deferred.sort_by_cached_key(|pod| resize::rank(pod));
         deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable, &self.1));
     }
 
@@ -243,6 +243,26 @@ mod tests {
         assert_eq!(state(), (3000, Some("Deferred")));
         roster.set_ended("b");
         assert_eq!(state(), (4000, None));
+    }
+
+    #[test]
+    fn deferred_resizes_are_granted_by_priority_then_qos_class_then_age() {
+        let (roster, mut node) = (Roster::default(), Capacity { milli_cpu: 8000, ..NODE });
+        let order =
+            [("d", 1, "Burstable", 4), ("c", 0, "Guaranteed", 3), ("b", 0, "Burstable", 1), ("a", 0, "Burstable", 2)];
+        for (uid, priority, class, day) in order {
+            let mut pod = json!(*pod(uid, "3"));
+            pod["spec"]["priority"] = priority.into();
+            pod["status"]["qosClass"] = class.into();
+            let since = format!("2026-01-0{day}T00:00:00Z");
+            pod["status"]["conditions"] = json!([{"type": "PodResizePending", "lastTransitionTime": since}]);
+            roster.add(Arc::new(serde_json::from_value(pod).unwrap()), Arc::default());
+        }
+        for (uid, ..) in order {
+            node.milli_cpu += 1000;
+            roster.retry_resizes(&node);
+            assert_eq!(roster.get(uid).unwrap().pending, None, "{uid}");
+        }
     }
 
     #[test]
