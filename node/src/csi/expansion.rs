@@ -43,7 +43,7 @@ impl Csi {
         self.patch_claim(claim, status).await
     }
 
-    /// Writes the driver's error to the claim. Succeeds if a retry is of no use, so that the pod starts with the old size.
+    /// Writes the driver's error to the claim. Succeeds if a retry cannot help, so that the pod starts with the old size.
     async fn report_failure(&self, claim: &PersistentVolumeClaim, failure: Failure) -> Result<(), String> {
         let Some(code) = failure.final_code else { return Err(failure.message) };
         // The resizer accepts a reduced request only after the node has given up.
