@@ -12,6 +12,7 @@ use ::http::request::Parts;
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
 use api_streams::{client, headers};
+use http_body_util::Full;
 
 pub(crate) const USER: &str = "X-Remote-User";
 pub(crate) const UID: &str = "X-Remote-Uid";
@@ -34,6 +35,11 @@ pub(crate) async fn serve(
         Status::bad_request("the name, a group or an attribute of the user cannot be sent in a header")
     })?;
     let response = if cx.info.is_long_running() || headers::upgrade(request.headers()).is_some() {
+        // Only long-running requests may wait for their body, because they have no seats.
+        let body = match cx.info.is_long_running() {
+            true => body,
+            false => RequestBody::boxed(Full::new(body_limit::read(body).await?)),
+        };
         request.headers_mut().insert(HOST, extension.client.authority().try_into().map_err(forward::unreachable)?);
         let stream = extension.client.connect(registry).await.map_err(forward::unreachable)?;
         let reply = client::send(Box::new(stream), request.map(|()| body.streamed())).await;

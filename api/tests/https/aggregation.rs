@@ -11,9 +11,11 @@ use http::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc::{Receiver, channel};
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
+const SEATED: &str = "/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1";
 
 fn front_proxy(ca: &Ca) -> FrontProxy {
     let own = ca.client("front-proxy-client", "");
@@ -201,30 +203,45 @@ async fn a_read_of_an_extension_takes_no_seat_while_its_body_is_incomplete() {
     // The server accepts requests in order, so it has accepted the first one when it responds to this one.
     let last = sender.send_request(slow::request(Method::GET, "/version", slow::whole("")));
     assert_eq!(last.await.expect("a response").status(), 200);
-    let seated = admin.get("/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1").await.text;
+    let seated = admin.get(SEATED).await.text;
     assert!(seated.contains("dump_requests") && !seated.contains("/apis/g.io/v1"), "{seated}");
 }
 
-/// A server in Go sends no response over HTTP/1.1 while the body of the request is incomplete, so any client can cause this wait.
-#[tokio::test]
-async fn a_watch_of_an_extension_keeps_no_seat_while_it_waits_for_the_response() {
+/// A server whose extension does not respond to requests for `things`. The receiver reports their arrival.
+async fn start_silent() -> (Server, Receiver<()>) {
     let (server, _) = start().await;
-    server.handle.replace_front_proxy(front_proxy(&server.ca)).unwrap();
-    let (arrived, mut arrivals) = tokio::sync::mpsc::channel(1);
+    server.handle.replace_front_proxy(front_proxy(&server.ca)).expect("a valid certificate");
+    let (arrived, arrivals) = channel(1);
     let port = backend::start(&server.ca.server(), &server.ca, move |request| {
-        if !request.contains("watch=1") {
+        if !request.contains("/things") {
             return extension(request);
         }
-        arrived.try_send(()).unwrap();
+        arrived.try_send(()).expect("only one request");
         String::new()
     })
     .await;
     let admin = &mut server.admin().await;
     register(admin, "v1.g.io", port).await;
     add_service(admin, "v1.g.io").await;
+    (server, arrivals)
+}
+
+/// A server in Go sends no response over HTTP/1.1 while the body of the request is incomplete, so any client can cause this wait.
+#[tokio::test]
+async fn a_watch_of_an_extension_keeps_no_seat_while_it_waits_for_the_response() {
+    let (server, mut arrivals) = start_silent().await;
     let mut sender = slow::connect(&server, Some(&server.admin), 65_535).await;
     let _waiting = sender.send_request(slow::request(Method::GET, "/apis/g.io/v1/things?watch=1", slow::unfinished()));
     arrivals.recv().await.unwrap();
-    let seated = admin.get("/debug/api_priority_and_fairness/dump_requests?includeRequestDetails=1").await.text;
+    let seated = server.admin().await.get(SEATED).await.text;
     assert!(seated.contains("dump_requests") && !seated.contains("/apis/g.io/v1"), "{seated}");
+}
+
+#[tokio::test]
+async fn a_write_to_a_silent_extension_frees_its_seat_at_its_deadline() {
+    let (server, _arrivals) = start_silent().await;
+    let admin = &mut server.admin().await;
+    assert_eq!(admin.ask(Method::DELETE, "/apis/g.io/v1/things/a?timeout=1s", &[], Vec::new()).await.code, 504);
+    until(admin, SEATED, |seated| seated.text.contains("dump_requests") && !seated.text.contains("/apis/g.io/v1"))
+        .await;
 }
