@@ -268,6 +268,8 @@ async fn a_requested_token_is_valid_until_its_service_account_is_deleted() {
     let reviewed = admin.post("/apis/authentication.k8s.io/v1/tokenreviews", reviewed).await.json();
     assert_eq!(reviewed["status"]["authenticated"], true, "{reviewed}");
     assert_eq!(admin.ask(Method::DELETE, &format!("{accounts}/bot"), &[], Vec::new()).await.code, 200);
+    // A list waits until the watch cache has the deletion.
+    assert_eq!(admin.get(accounts).await.code, 200);
     assert_eq!(anyone.ask(Method::POST, review, &headers, b"{}".to_vec()).await.code, 401);
 }
 

@@ -224,6 +224,8 @@ async fn a_token_is_issued_and_recognized_until_its_pod_is_gone() {
     assert_eq!(reply["status"]["user"]["username"], "system:serviceaccount:default:default");
     assert_eq!(reply["status"]["user"]["extra"]["authentication.kubernetes.io/pod-name"], json!(["p"]));
     server.delete(&format!("{PODS}/p")).await.expect(200);
+    // A list waits until the watch cache has the deletion.
+    server.get(PODS).await.expect(200);
     let reply = server.post(reviews, &review).await.expect(201);
     assert_ne!(reply["status"]["authenticated"], true, "{reply}");
 
