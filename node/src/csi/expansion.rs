@@ -7,7 +7,9 @@ use crate::api_request::request;
 use crate::pods::resources::{List, read};
 use crate::rpc::Failure;
 use api_machinery::quantity::Quantity;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
@@ -51,10 +53,17 @@ impl Csi {
             matches!(code, Code::InvalidArgument | Code::OutOfRange | Code::NotFound) || is_reduced(claim);
         let mut conditions = conditions_without(claim, &[ERROR]);
         let message = format!("failed to expand pvc with {}", failure.message);
-        conditions.push(json!({"type": ERROR, "status": "True", "message": message}));
-        let state = if is_infeasible { "NodeResizeInfeasible" } else { IN_PROGRESS };
-        let status = json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}});
-        self.patch_claim(claim, status).await?;
+        let old = claim.status.clone().unwrap_or_default();
+        let reported = old.conditions.into_iter().flatten().find(|condition| condition.type_ == ERROR);
+        let since = reported.and_then(|condition| condition.last_transition_time).unwrap_or(Time(Timestamp::now()));
+        conditions.push(json!({"type": ERROR, "status": "True", "message": message, "lastTransitionTime": since}));
+        let mut status = json!({"conditions": conditions});
+        // Older resizers know neither field, and would never reset the state.
+        if old.allocated_resources.is_some() || old.allocated_resource_statuses.is_some() {
+            let state = if is_infeasible { "NodeResizeInfeasible" } else { IN_PROGRESS };
+            status["allocatedResourceStatuses"] = json!({"storage": state});
+        }
+        self.patch_claim(claim, status).await.map_err(|error| format!("{}; {error}", failure.message))?;
         // `FailedPrecondition` means that the driver cannot expand a volume that is in use.
         if is_infeasible || code == Code::FailedPrecondition { Ok(()) } else { Err(failure.message) }
     }

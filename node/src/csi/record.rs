@@ -80,8 +80,15 @@ impl Record {
     }
 
     pub(super) fn set_unpublished(&self, root: &Path, is_unpublished: bool) -> io::Result<()> {
-        let path = root.join(self.folder()).join(UNPUBLISHED);
-        if is_unpublished { fs::write(path, "") } else { if_present(fs::remove_file(path)).map(drop) }
+        let folder = root.join(self.folder());
+        if is_unpublished {
+            return fs::write(folder.join(UNPUBLISHED), "");
+        }
+        match if_present(fs::remove_file(folder.join(UNPUBLISHED)))? {
+            // If the file returned after a power loss, the volume would never be unpublished.
+            Some(()) => blocking_in_place(|| File::open(folder)?.sync_all()),
+            None => Ok(()),
+        }
     }
 
     /// True if a call of `NodeStageVolume` may have had an effect. The driver itself can remove the innermost folder.

@@ -311,6 +311,23 @@ async fn a_failed_expansion_is_reported_and_an_impossible_one_does_not_block_the
 }
 
 #[tokio::test]
+async fn a_failed_expansion_is_retried_with_a_resizer_that_sets_only_the_condition() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    node.failures.lock().insert("NodeExpandVolume", Code::OutOfRange);
+    let since = "2026-01-01T00:00:00Z";
+    let conditions =
+        json!([{"type": "FileSystemResizePending"}, {"type": "NodeResizeError", "lastTransitionTime": since}]);
+    node.csi.set_up(&pod("a"), "v", &persistent(json!({"conditions": conditions})), false).await.unwrap();
+    let status = node.api.writes().pop().unwrap().body["status"].take();
+
+    node.take_calls();
+    node.csi.set_up(&pod("a"), "v", &persistent(status.clone()), true).await.unwrap();
+    assert_eq!(node.take_calls(), ["NodeExpandVolume"]);
+    assert_eq!(status["conditions"][1]["lastTransitionTime"], since);
+}
+
+#[tokio::test]
 async fn a_waiting_pod_releases_an_attachment_that_the_driver_does_not_need() {
     let (root, volume) = (tempfile::tempdir().unwrap(), persistent(Value::Null));
     let node = Node::start(root.path(), json!({})).await;
