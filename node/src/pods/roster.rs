@@ -80,7 +80,8 @@ impl Roster {
     pub(crate) fn update(&self, desired: &Arc<Pod>, allocatable: &Capacity) {
         let mut entries = self.0.lock();
         let Some(entry) = entries.get_mut(uid(desired)) else { return };
-        if !resize::has_same_resources(desired, &entry.desired) {
+        let is_new_request = !resize::has_same_resources(desired, &entry.desired);
+        if is_new_request {
             entry.desired_requests = requests_of(desired);
         }
         entry.desired = Arc::clone(desired);
@@ -88,7 +89,10 @@ impl Roster {
             (entry.pod, entry.pending) = (Arc::clone(desired), None);
         } else {
             entry.pod = Arc::new(resize::with_resources_of(desired, &entry.pod));
-            allocate(&mut entries, uid(desired), allocatable, &self.1);
+            // A deferred resize waits for its turn in `retry_resizes`.
+            if is_new_request || !matches!(entry.pending, Some((resize::DEFERRED, _))) {
+                allocate(&mut entries, uid(desired), allocatable, &self.1);
+            }
         }
     }
 
@@ -260,6 +264,8 @@ mod tests {
         }
         for (uid, ..) in order {
             node.milli_cpu += 1000;
+            // An event of the last pod does not let it overtake the others.
+            roster.update(&roster.get("a").unwrap().desired, &node);
             roster.retry_resizes(&node);
             assert_eq!(roster.get(uid).unwrap().pending, None, "{uid}");
         }
