@@ -48,7 +48,7 @@ impl FileSystem {
         }
         // All steps get the same device even if a link changes, and no program can take an absolute path for an option.
         let device = device.canonicalize()?.to_string_lossy().into_owned();
-        let _turn = Turn::take(&device)?;
+        let turn = Turn::take(&device)?;
         // The programs of an earlier agent can still be running.
         let locked = File::open(&device)?;
         locked.lock()?;
@@ -62,8 +62,10 @@ impl FileSystem {
         fs::create_dir_all(folder)?;
         let options = [&["defaults".to_owned()], self.options.as_slice()].concat().join(",");
         let mounted = run_blocking("mount", &["-t", kind, "-o", &options, &device, &folder.to_string_lossy()], &locked);
-        // udev ignores a locked disk, and the work can take long.
-        let outcome = mounted.and(locked.unlock()).and_then(|()| work(folder));
+        // The work can take long. Other pods must not wait for it, and udev ignores a locked disk.
+        let unlocked = locked.unlock();
+        drop(turn);
+        let outcome = mounted.and(unlocked).and_then(|()| work(folder));
         outcome.and(mounts::remove(folder))
     }
 }
