@@ -199,8 +199,7 @@ async fn changes_of_claims_do_not_retry_a_pod_before_its_status_names_its_claim(
 #[test]
 fn an_error_of_a_selector_ends_the_attempt_if_the_search_reaches_the_device() {
     let (good, bad) = (&devices(&[1])[0], &json!({"name": "bare"}));
-    let error =
-        r#"running "DynamicResources" filter plugin: claim a/first: selector #0: CEL runtime error: no such key: bus"#;
+    let error = r#"running "DynamicResources" filter plugin: claim a/first: selector #0: CEL runtime error: no such key: bus (device d.io/a/bare)"#;
     let selecting = |mut fields: Value| {
         fields["selectors"] = select("device.attributes['d.io'].bus == 1")["selectors"].take();
         request("r", fields)

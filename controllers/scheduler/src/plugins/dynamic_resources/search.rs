@@ -125,7 +125,7 @@ impl<'a> Search<'a> {
             if has_error {
                 self.charge(self.chosen.len())?;
                 if !self.is_chosen(request, offer) {
-                    // Repeats the error, whose message can be too long to keep for each device.
+                    // Evaluates the selectors again for their error, whose message can be too long to keep for each device.
                     self.matches(request, offer)?;
                 }
                 continue;
@@ -170,19 +170,20 @@ impl<'a> Search<'a> {
                 Ok(false) => return Ok(false),
                 // The budget is that of the cycle. The nodes that were found so far remain feasible.
                 Err(EvalError::Budget) => return Err(Rejection::unresolvable(TIMED_OUT)),
-                Err(error) => return Err(self.selector_error(request, position, &error)),
+                Err(error) => return Err(self.selector_error(request, position, offer, &error)),
             }
         }
         Ok(true)
     }
 
-    fn selector_error(&self, request: &Request, position: usize, error: &EvalError) -> Rejection {
+    fn selector_error(&self, request: &Request, position: usize, offer: &Offer, error: &EvalError) -> Rejection {
         let of_class = request.class.spec.iter().flat_map(|spec| &spec.selectors).flatten().count();
         let source = match position.checked_sub(of_class) {
             None => format!("class {}: selector #{position}", request.class.name_any()),
             Some(own) => format!("claim {}: selector #{own}", Key::of(self.state.pending[request.claim].as_ref())),
         };
-        Rejection::error(format!("{source}: CEL runtime error: {error}"))
+        let (driver, pool, device) = offer.id();
+        Rejection::error(format!("{source}: CEL runtime error: {error} (device {driver}/{pool}/{device})"))
     }
 
     /// True if the device was chosen for a request that cannot share it with this one.
