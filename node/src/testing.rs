@@ -44,9 +44,9 @@ pub(crate) fn kubelet_config(fields: &str) -> Result<KubeletConfig, String> {
     KubeletConfig::parse(text.as_bytes())
 }
 
-/// True if `RAFTSMAN_E2E_NO_CONTAINERS` is set. Otherwise tests with disks fail without root, loop devices or `mkfs.ext4`.
+/// True if `RAFTSMAN_E2E_NO_DISKS` is set. Otherwise tests with disks fail without root, loop devices or `mkfs.ext4`.
 pub(crate) fn skips_loop_devices() -> bool {
-    std::env::var_os("RAFTSMAN_E2E_NO_CONTAINERS").is_some()
+    std::env::var_os("RAFTSMAN_E2E_NO_DISKS").is_some()
 }
 
 /// The names in a folder, sorted.

@@ -43,11 +43,14 @@ fn empty_files_of_cni_are_removed() {
 
 #[tokio::test]
 async fn an_imported_image_survives_a_power_loss() {
+    if std::env::var_os("RAFTSMAN_E2E_NO_DISKS").is_some() {
+        return;
+    }
     let Some(tools) = tools() else { return };
     let folder = tempfile::tempdir().unwrap();
-    if !shell(folder.path(), "truncate -s 64M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk") {
-        return eprintln!("SKIPPED: needs mkfs.ext4 and a loop device");
-    }
+    let is_mounted =
+        shell(folder.path(), "truncate -s 64M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk");
+    assert!(is_mounted, "needs root, mkfs.ext4 and a loop device");
     let containerd = Containerd::configure(&folder.path().join("disk"), tools, &Settings::default()).unwrap();
     let (client, stop) = (Client::connect(&containerd.socket()), CancellationToken::new());
     let import = async {

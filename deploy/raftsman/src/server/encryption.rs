@@ -263,6 +263,9 @@ mod tests {
 
     #[tokio::test]
     async fn keys_that_are_in_use_survive_a_power_loss() {
+        if std::env::var_os("RAFTSMAN_E2E_NO_DISKS").is_some() {
+            return;
+        }
         let folder = tempfile::tempdir().unwrap();
         let shell = |script: &str| {
             std::process::Command::new("sh")
@@ -272,9 +275,9 @@ mod tests {
                 .unwrap()
                 .success()
         };
-        if !shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk") {
-            return eprintln!("skipped: needs root, mkfs.ext4 and a loop device");
-        }
+        let is_mounted =
+            shell("truncate -s 4M image; mkfs.ext4 -q -b 1024 image; mkdir disk; mount -o loop image disk");
+        assert!(is_mounted, "needs root, mkfs.ext4 and a loop device");
         let (file, written) = (folder.path().join("disk/keys.yaml"), generate());
         std::fs::write(&file, &written).unwrap();
         assert!(shell("chmod 600 disk/keys.yaml"));
