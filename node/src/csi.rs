@@ -5,8 +5,8 @@
 //! tear down:  unpublish, unstage unless another pod has a record of the volume, remove the record
 //! ```
 //!
-//! The records in the folders of pods, and the staging folders, are the only state. Each exists before the first call and until
-//! after the last, and all calls are idempotent, so the agent may crash at any step.
+//! The only state is the records in the folders of pods, their `unpublished` markers, and the staging folders. Each record and folder
+//! exists before the first call and until after the last, and all calls are idempotent, so the agent may crash at any step.
 //!
 //! A step is undone only if it may have had an effect. A driver that rejects a volume also rejects its release, and the pod could then
 //! never be deleted.

@@ -42,7 +42,7 @@ pub async fn run_with_input(program: &str, arguments: &[impl AsRef<OsStr>], inpu
 
 /// As [`run`], but blocks and has no time limit. For programs that must not be interrupted, such as `mkfs`.
 ///
-/// The program outlives this process, and keeps the lock of `locked` until it ends.
+/// The program continues if this process ends. It gets `locked` as its standard input, and so holds that file's lock until it exits.
 pub(crate) fn run_blocking(program: &str, arguments: &[&str], locked: &File) -> io::Result<String> {
     // A write to a pipe would kill the program after the end of this process.
     let [stdout, stderr] = ["stdout", "stderr"].map(|name| memfd_create(name, MemfdFlags::CLOEXEC));

@@ -135,7 +135,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Makes new connections for further calls. Calls under way end on the old ones.
     fn reconnect(&self) {}
 
-    /// Forgets the URLs of all members except these. Open connections stay.
+    /// Sets the current members: creates their metrics, and forgets the URLs and metrics of all others. Open connections stay.
     fn retain_members(&self, _ids: &[u64]) {}
 }
 

@@ -104,7 +104,7 @@ impl LiveObjects {
         if self.gone.lock().contains(uid) {
             return Ok(None);
         }
-        // Each request of a pod needs these two. On a server that does not lead the controllers, they can have no other reader.
+        // Each request with a pod's token needs both caches. The controllers start them only on the server that leads.
         if matches!(what, Bound::ServiceAccount | Bound::Pod) {
             store.ensure_cache();
         }

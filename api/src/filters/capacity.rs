@@ -130,7 +130,7 @@ impl Slot {
         matches!(self, Self::Seat(seat) if seat.is_kept_for(bytes))
     }
 
-    /// Frees the seats of a watch that has begun.
+    /// Frees the seats of a watch that has begun, or is about to be forwarded to an extension API server.
     pub(crate) fn begin_stream(&mut self) {
         if let Self::LongRunning(stream) = self {
             stream.seat = None;

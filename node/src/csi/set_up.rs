@@ -76,7 +76,8 @@ impl Csi {
 
     async fn write_record(&self, record: &Record) -> Result<(), String> {
         let name = record.unique_name();
-        // A pod waits for an attachment until a CSIDriver declares that none is needed. The controller must then be able to delete it.
+        // A CSIDriver with `attachRequired: false` can appear while the pod waits for an attachment. The volume must then leave
+        // `volumesInUse`, so that the controller can delete the VolumeAttachment.
         let is_outdated =
             !record.is_attached && self.in_use.borrow().contains(&name) && record.is_unpublished(&self.root);
         if is_outdated {

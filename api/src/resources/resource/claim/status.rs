@@ -207,7 +207,7 @@ pub(super) async fn authorize(cx: &Cx<'_>, authorizer: &Authorizer, new: &Value,
     errors
 }
 
-/// The error is the message of a request without this permission.
+/// Checks a permission. The error is the message of the 403 that a request without it would get.
 async fn require(authorizer: &Authorizer, attributes: &Attributes<'_>) -> Result<(), String> {
     let decision = authorizer.decide(attributes).await;
     if decision.allowed {
