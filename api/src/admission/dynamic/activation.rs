@@ -95,6 +95,7 @@ impl Scope {
                 tokio::task::yield_now().await;
             }
             let Some(access) = undecided else { return Ok(()) };
+            view.request.cx.deadline.check()?;
             let decision = decide(view, &access).await;
             decided.push((access, decision));
         }

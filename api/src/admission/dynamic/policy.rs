@@ -235,6 +235,7 @@ impl Param<'_> {
         if !self.is_first {
             request.registry.wait_for_turn(request.cx.user).await;
         }
+        request.cx.deadline.check()?;
         let shown = request.registry.show(request.cx.user, kind, Arc::clone(stored)).await?;
         let (mut object, memory) = request.registry.decode(request.cx, kind, &shown).await?;
         if let Some(form) = kind.strategy.form() {

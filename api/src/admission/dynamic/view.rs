@@ -34,6 +34,8 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     pub(super) async fn new(request: &'a Request<'a>, kind: &'a Kind, original: &'a Value) -> Result<Self, Status> {
+        // The object may need a conversion webhook, once for each binding and parameter.
+        request.cx.deadline.check()?;
         let (object, old) = (show(request, kind, original).await?, show(request, kind, request.old()).await?);
         Ok(Self { request, kind, object, old, original })
     }

@@ -211,6 +211,22 @@ async fn a_policy_is_not_skipped_if_its_conversion_gets_no_memory() {
 }
 
 #[tokio::test]
+async fn a_late_write_converts_neither_its_object_nor_parameters_for_a_policy() {
+    let webhook = testing::Server::start(|_, _| json!("unready")).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("parameter", json!({"color": "red"}))).await.expect(201);
+    let spec = json!({"matchConstraints": hats_of("v2"), "paramKind": {"apiVersion": "example.com/v2", "kind": "Hat"},
+        "validations": [{"expression": "true"}]});
+    let binding =
+        json!({"validationActions": ["Deny"], "paramRef": {"selector": {}, "parameterNotFoundAction": "Deny"}});
+    server.policy("validating", spec, binding).await;
+    for (timeout, code, conversions) in [("60s", 422, 2), ("1ns", 504, 0)] {
+        let reply = server.post(&format!("{HATS}?timeout={timeout}"), &hat("a", json!({"color": "red"}))).await;
+        assert_eq!((reply.code, webhook.take().len()), (code, conversions), "{timeout}");
+    }
+}
+
+#[tokio::test]
 async fn a_policy_sees_the_fields_that_its_version_lacks() {
     let server = Server::with_hats().await;
     server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
