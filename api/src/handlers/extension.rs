@@ -26,7 +26,7 @@ impl Handlers {
         let (head, body) = request.into_parts();
         let counted = self.forwarded.begin(&cx.user)?.with_head(&cx.info, &head);
         let limit = deadline::of(&cx.info)?;
-        // A write runs in a task of its own, which keeps its seats after the client has got 504.
+        // A write runs in a task of its own. Without this timeout, it would keep its seats after the client has got 504.
         let response = proxy::serve(extension, &self.registry, cx, &head, body);
         let response = timeout(limit.unwrap_or(Duration::MAX), response).await.map_err(|_| deadline::timed_out())??;
         // Extensions have streams with any name, such as the consoles of virtual machines.

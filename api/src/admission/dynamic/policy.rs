@@ -131,7 +131,8 @@ impl Policy {
     }
 }
 
-/// As [`Matcher::select`], which fails if a selector is invalid, if the namespace does not exist, or if it cannot be read.
+/// As [`Matcher::select`]. A namespace that cannot be read ends the request. The failure policy applies to a missing namespace,
+/// and to an invalid selector, which also has the code 500.
 async fn select_kind<'a>(matcher: &Matcher, request: &Request<'a>, object: &Value) -> Selection<Option<&'a Kind>> {
     match matcher.select(request, object).await {
         Err(status) if status.code >= 500 && matcher.has_valid_selectors() => Err(status),
