@@ -35,10 +35,30 @@ pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<
     if kind.custom().is_some() {
         return None;
     }
-    validate_items(kind, new, old).or_else(|| validate_templates(&new["spec"], old))
+    let schema = Schema::built_in();
+    let (field, detail) = find_excess(|| kind.definition(schema), new, old).or_else(|| {
+        // The data of a revision has no schema, but controllers decode the pod template in it. It is immutable.
+        let data = (kind.info.kind == "ControllerRevision" && old.is_none()).then(|| &new["data"])?;
+        let (_, detail) = find_excess(|| schema.kind("apps", "v1", "DaemonSet"), data, None)?;
+        Some(("data", detail))
+    })?;
+    Some(Error::forbidden(&Path::root(field), detail))
 }
 
-fn validate_templates(spec: &Value, old: Option<&Value>) -> Option<Error> {
+/// A top-level field that exceeds a limit, and the error message.
+type Excess = (&'static str, String);
+
+fn find_excess(
+    definition: impl Fn() -> Option<&'static Definition>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Option<Excess> {
+    let has_many_items = count_items(new) > *FEW_ITEMS_MAX;
+    let in_items = has_many_items.then(|| validate_items(definition()?, new, old)).flatten();
+    in_items.or_else(|| validate_templates(&new["spec"], old))
+}
+
+fn validate_templates(spec: &Value, old: Option<&Value>) -> Option<Excess> {
     if spec["template"].is_null() && spec["jobTemplate"].is_null() {
         return None;
     }
@@ -50,7 +70,7 @@ fn validate_templates(spec: &Value, old: Option<&Value>) -> Option<Error> {
         "has templates with too large managedFields: controllers would need more than {} MiB for them",
         TEMPLATE_OWNERS_BYTES_MAX / (1024 * 1024)
     );
-    Some(Error::forbidden(&Path::root("spec"), detail))
+    Some(("spec", detail))
 }
 
 /// Memory for all `fieldsV1` in a value.
@@ -65,11 +85,8 @@ fn owners_bytes(value: &Value) -> usize {
     }
 }
 
-fn validate_items(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error> {
-    if count_items(new) <= *FEW_ITEMS_MAX {
-        return None;
-    }
-    let (name, _) = kind.definition(Schema::built_in())?.fields().find(|&(name, field)| {
+fn validate_items(definition: &'static Definition, new: &Value, old: Option<&Value>) -> Option<Excess> {
+    let (name, _) = definition.fields().find(|&(name, field)| {
         let bytes = items_bytes(&field.shape, &new[name]);
         bytes > ITEMS_BYTES_MAX && old.is_none_or(|old| bytes > items_bytes(&field.shape, &old[name]))
     })?;
@@ -77,7 +94,7 @@ fn validate_items(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<Error
         "has too many list items, such as volumes or containers: controllers would need more than {} MiB for them",
         ITEMS_BYTES_MAX / (1024 * 1024)
     );
-    Some(Error::forbidden(&Path::root(name), detail))
+    Some((name, detail))
 }
 
 /// Number of list items in a value, found without the schema. The many maps in `fieldsV1` are skipped: they never become structs.

@@ -33,6 +33,21 @@ async fn lists_that_need_too_much_memory_in_controllers_are_rejected() {
 }
 
 #[tokio::test]
+async fn the_template_in_a_controller_revision_has_the_limits_of_a_workload() {
+    let server = Server::start().await;
+    let owners = json!({"managedFields": [{"fieldsV1": vec![json!({"a": 0}); 4_000]}]});
+    for (template, code) in [
+        (json!({"spec": {"volumes": named(5_500)}}), 422),
+        (json!({"metadata": owners}), 422),
+        (json!({"spec": {"volumes": named(5_000)}}), 201),
+        (named(5_500), 201),
+    ] {
+        let revision = json!({"metadata": {"generateName": "a"}, "data": {"spec": {"template": template}}});
+        assert_eq!(server.post("/apis/apps/v1/namespaces/default/controllerrevisions", &revision).await.code, code);
+    }
+}
+
+#[tokio::test]
 async fn a_stored_object_with_too_many_list_items_can_change_but_not_grow() {
     let server = Server::start().await;
     let mut object = server.post(&format!("{DEPLOYMENTS}?dryRun=All"), &deployment("a")).await.expect(201);
