@@ -58,7 +58,7 @@ impl Flow {
 
     /// Checks if the request could run or wait now.
     pub(crate) fn check(&self, cx: &RequestContext) -> Result<(), Rejection> {
-        self.level.check(self.hash(cx)).inspect_err(|reason| self.metrics.rejected(*reason))
+        self.level.check(self.hash(cx), cx).inspect_err(|reason| self.metrics.rejected(*reason))
     }
 
     /// Counts a rejected request. Returns the seconds after which its client should try again.
@@ -71,5 +71,40 @@ impl Flow {
     pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         headers.insert(FLOW_SCHEMA_UID, self.uid.clone());
         headers.insert(PRIORITY_LEVEL_UID, self.level_uid.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::UserInfo;
+    use crate::filters::request_info::RequestInfo;
+    use api_machinery::flowcontrol::shares::Share;
+    use api_machinery::flowcontrol::{Mode, Work};
+
+    fn request_of(namespace: &str, account: u32) -> Arc<RequestContext> {
+        let user = UserInfo { name: format!("system:serviceaccount:{namespace}:{account}"), ..UserInfo::default() };
+        let info = RequestInfo::from_parts(&::http::Method::GET, "/api", "").unwrap();
+        Arc::new(RequestContext::new(info, Arc::new(user)))
+    }
+
+    // proves: OP-01
+    #[test]
+    fn a_tenant_that_fills_all_seats_and_queues_does_not_block_another_one() {
+        let level = Arc::new(Level::new("level", &Arc::default()));
+        level.configure(Mode::Queue { queues: 2, hand: 2, length_max: 5 }, Share::default());
+        level.set_seats(20);
+        let flow = Arc::new(Flow::new("flow", "", Some(Distinguisher::ByUser), Arc::clone(&level), ""));
+        let start = |cx: &Arc<RequestContext>| level.start(flow.hash(cx), Work::of(1), &flow, cx);
+        assert_eq!((0..100).filter(|account| start(&request_of("busy", *account)).is_ok()).count(), 20 + 2 * 5);
+        assert_eq!(flow.check(&request_of("busy", 100)), Err(Rejection::QueueFull));
+
+        let other = request_of("other", 0);
+        for _ in 0..5 {
+            assert_eq!(flow.check(&other), Ok(()));
+            let started = start(&other).unwrap();
+            assert!(started.wait.is_none());
+            level.finish(started.key);
+        }
     }
 }

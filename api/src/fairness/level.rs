@@ -43,6 +43,12 @@ pub(super) struct Entry {
     granted: Option<oneshot::Sender<()>>,
 }
 
+impl Entry {
+    fn has_owner_of(&self, cx: &RequestContext) -> bool {
+        self.cx.user.owner() == cx.user.owner()
+    }
+}
+
 /// A request that runs, or that waits for `granted` in a queue of length `queue_length`.
 pub(super) struct Started {
     pub(super) key: Key,
@@ -106,7 +112,10 @@ impl Level {
         let mut state = self.state.lock();
         let at = self.now();
         let requests = &mut state.requests;
-        let key = requests.start(at, hash, work, entry)?;
+        let key = match requests.may_overtake(work.width(), |other| other.has_owner_of(cx)) {
+            true => requests.overtake(at, work, entry),
+            false => requests.start(at, hash, work, entry)?,
+        };
         let wait = requests.is_waiting(key).then(|| {
             let (granted, receiver) = oneshot::channel();
             if let Some(entry) = requests.info_mut(key) {
@@ -142,8 +151,11 @@ impl Level {
     }
 
     /// Checks if a request of this flow could run or wait now.
-    pub(super) fn check(&self, hash: u64) -> Result<(), Rejection> {
+    pub(super) fn check(&self, hash: u64, cx: &RequestContext) -> Result<(), Rejection> {
         let mut state = self.state.lock();
+        if state.requests.may_overtake(1, |other| other.has_owner_of(cx)) {
+            return Ok(());
+        }
         let outcome = state.requests.check(self.now(), hash);
         self.wake(&mut state);
         outcome
@@ -154,8 +166,9 @@ impl Level {
         self.retry_after.lock().reject(self.now().as_secs())
     }
 
+    /// True if no request waits or occupies seats. Requests refer to their level, so only then can it be freed.
     pub(super) fn is_idle(&self) -> bool {
-        self.state.lock().requests.is_idle()
+        self.read(|requests| requests.is_idle() && requests.seats() == 0)
     }
 
     pub(super) fn share(&self) -> Share {

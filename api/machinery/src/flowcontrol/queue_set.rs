@@ -7,6 +7,7 @@
 //! Every call takes the current time and first frees the seats whose time has ended. Requests that leave a queue are
 //! returned by [`QueueSet::take_granted`].
 
+mod overtake;
 mod queue;
 mod slab;
 
@@ -57,7 +58,7 @@ pub enum Rejection {
 /// A waiting or running request.
 #[derive(Debug)]
 pub struct Request<T> {
-    /// The queue that the request came from; `None` in levels without queues.
+    /// The queue that the request came from; `None` in levels without queues, or if it has overtaken them.
     pub queue: Option<u32>,
     pub work: Work,
     pub arrived: Duration,
@@ -68,6 +69,7 @@ pub struct Request<T> {
     arrival: f64,
     /// The response is complete; only the final seats are still occupied.
     has_responded: bool,
+    has_overtaken: bool,
     /// The time at which the seats are freed, if it is known.
     end: Option<Duration>,
 }
@@ -101,6 +103,8 @@ pub struct QueueSet<T> {
     waiting_seats: u32,
     running: usize,
     seats: u32,
+    /// The part of `seats` whose requests have overtaken the queues.
+    overtaking_seats: u32,
     granted: Vec<Key>,
     demand: Demand,
     totals: Totals,
@@ -125,6 +129,7 @@ impl<T> QueueSet<T> {
             waiting_seats: 0,
             running: 0,
             seats: 0,
+            overtaking_seats: 0,
             granted: Vec::new(),
             demand,
             totals: Totals::default(),
@@ -157,12 +162,9 @@ impl<T> QueueSet<T> {
             }
         };
         let arrival = self.virtual_time;
-        let request =
-            Request { queue, work, arrived: now, started: None, info, arrival, has_responded: false, end: None };
-        let key = self.requests.insert(request);
-        let runs_at_once = !self.is_busy() && self.has_seats(work.width());
+        let key = self.requests.insert(self.new_request(now, queue, work, info));
         match queue {
-            Some(queue) if !runs_at_once => {
+            Some(queue) if !self.runs_at_once(work.width()) => {
                 self.change_queue(queue, |queue| queue.push(key, arrival, work.seat_seconds(RESPONSE_TIME)));
                 self.waiting += 1;
                 self.waiting_seats += work.width();
@@ -298,6 +300,25 @@ impl<T> QueueSet<T> {
         self.totals
     }
 
+    fn new_request(&self, arrived: Duration, queue: Option<u32>, work: Work, info: T) -> Request<T> {
+        let arrival = self.virtual_time;
+        Request {
+            queue,
+            work,
+            arrived,
+            started: None,
+            info,
+            arrival,
+            has_responded: false,
+            has_overtaken: false,
+            end: None,
+        }
+    }
+
+    fn runs_at_once(&self, width: u32) -> bool {
+        !self.is_busy() && self.has_seats(width)
+    }
+
     fn reject(&mut self, rejection: Rejection) -> Rejection {
         self.totals.rejected += 1;
         rejection
@@ -367,6 +388,9 @@ impl<T> QueueSet<T> {
         let (work, queue, arrival) = (request.work, request.queue, request.arrival);
         self.running += 1;
         self.seats += work.width();
+        if request.has_overtaken {
+            self.overtaking_seats += work.width();
+        }
         self.totals.dispatched += 1;
         if let Some(index) = queue {
             self.last_queue = index;
@@ -418,6 +442,9 @@ impl<T> QueueSet<T> {
         }
         let width = request.work.width();
         self.seats -= width;
+        if request.has_overtaken {
+            self.overtaking_seats -= width;
+        }
         if let Some(index) = request.queue {
             self.change_queue(index, |queue| queue.free(width));
         }

@@ -48,6 +48,23 @@ fn flow_schemas_are_compared_by_precedence_and_need_their_priority_level() {
     assert!(without.retired.is_empty(), "an idle level is removed at once");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_deleted_level_is_freed_after_the_final_seats_of_its_last_write() {
+    let timer = Arc::default();
+    let cx = RequestContext::new(RequestInfo::from_parts(&::http::Method::GET, "/x", "").unwrap(), Arc::default());
+    let mut config = Config::new(&Config::default(), vec![level("l")], vec![schema("a", "l", 10)], &timer);
+    let flow = config.flows.iter().find(|flow| flow.name() == "a").unwrap();
+    let work = api_machinery::flowcontrol::Work::write(10, 1);
+    flow.level().finish(flow.level().start(0, work, flow, &Arc::new(cx)).unwrap().key);
+    let deleted = Arc::downgrade(flow.level());
+    for _ in 0..2 {
+        config = Config::new(&config, Vec::new(), Vec::new(), &timer);
+        tokio::time::advance(work.final_time).await;
+        config.adjust();
+    }
+    assert_eq!(deleted.strong_count(), 0);
+}
+
 #[test]
 fn a_flow_keeps_its_queues_when_the_configuration_changes() {
     let timer = Arc::default();
