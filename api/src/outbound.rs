@@ -22,6 +22,7 @@ use credentials::Credentials;
 use daemon::Resolver;
 use daemon::tls::Bounded;
 use daemon::yielding::Yielding;
+use futures::FutureExt;
 use futures::future::Either;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -60,6 +61,9 @@ pub enum Error {
     /// The Service or its port does not exist, or has no ready endpoint.
     #[error("{0}")]
     Service(String),
+    /// The Service or its endpoints cannot be read. This is a failure of this server, not of the called one.
+    #[error("failed to read the service from the store: {0}")]
+    Store(String),
     #[error("dial tcp {address}: {}", dial_failure(.source))]
     Dial { address: String, source: std::io::Error },
     #[error("tls: {}", tls_failure(.0))]
@@ -94,11 +98,15 @@ impl Error {
 
     /// True if the server has responded with success, but with more bytes than the caller allows.
     pub(crate) fn is_too_large(&self) -> bool {
-        match self {
-            Self::TooLarge(_) => true,
-            Self::Post { source, .. } => source.is_too_large(),
-            _ => false,
-        }
+        matches!(self.without_url(), Self::TooLarge(_))
+    }
+
+    pub(crate) fn is_of_the_store(&self) -> bool {
+        matches!(self.without_url(), Self::Store(_))
+    }
+
+    fn without_url(&self) -> &Self {
+        if let Self::Post { source, .. } = self { source } else { self }
     }
 }
 
@@ -231,6 +239,9 @@ impl Client {
             request.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
+        // With a time limit of its own, so that a slow store does not appear as a timeout of the called server.
+        let refresh = tokio::time::timeout(timeout, self.target.refresh(registry).boxed());
+        refresh.await.map_err(|_| Error::Store(Error::Timeout.to_string()))??;
         let call = async {
             let _permit = match owner {
                 Some(owner) => Either::Left(self.calls.acquire_for(owner).await),
@@ -265,12 +276,14 @@ impl Client {
     /// Sends a request whose URI is a path with a query. The caller limits the time and the number of such requests.
     pub async fn send(&self, registry: &Registry, request: Request<Bytes>) -> Result<Response<Body>, Error> {
         let may_repeat = request.method().is_safe();
+        self.target.refresh(Some(registry)).await?;
         self.exchange(Some(registry), request, may_repeat).await
     }
 
     /// Opens a connection that is not shared, for upgrades.
     pub async fn connect(&self, registry: &Registry) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
-        self.dial(Some(registry), &self.target.resolve(Some(registry)).await?).await
+        self.target.refresh(Some(registry)).await?;
+        self.dial(Some(registry), &self.target.choose(Some(registry)).await?).await
     }
 
     async fn exchange(
@@ -280,7 +293,7 @@ impl Client {
         may_repeat: bool,
     ) -> Result<Response<Body>, Error> {
         request.headers_mut().insert(HOST, HeaderValue::from_str(self.authority()).map_err(::http::Error::from)?);
-        let address = self.target.resolve(registry).await?;
+        let address = self.target.choose(registry).await?;
         if let Some(idle) = self.pool.take(&address) {
             match idle.send(request.clone(), &self.pool).await {
                 // The server can close an idle connection at any moment.

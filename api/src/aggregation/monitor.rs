@@ -141,13 +141,16 @@ impl Monitor {
     /// The condition for a failed check, with kube-apiserver's reasons.
     async fn explain(&self, error: &outbound::Error) -> Availability {
         let unavailable = |reason, message| Availability { status: "False", reason, message };
+        let [namespace, name] = ["namespace", "name"].map(|field| str_or_empty(&self.service, &[field]));
+        let (about, port) = (format!("service/{name} in {namespace:?}"), &self.service["port"]);
+        if error.is_of_the_store() {
+            return unavailable("ServiceAccessError", format!("{about} cannot be checked due to: {error}"));
+        }
         let services = self.registry.kinds().stored("", "services").and_then(|kind| kind.store().ok());
         let (outbound::Error::Service(_), Some(services)) = (error, services) else {
             let url = format!("https://{}/{}", self.extension.client.authority(), self.extension.path());
             return unavailable("FailedDiscoveryCheck", format!("failing or missing response from {url}: {error}"));
         };
-        let [namespace, name] = ["namespace", "name"].map(|field| str_or_empty(&self.service, &[field]));
-        let (about, port) = (format!("service/{name} in {namespace:?}"), &self.service["port"]);
         let service =
             match services.get(Some(namespace), name, ReadRevision::Any).await.and_then(|stored| stored.decode()) {
                 Ok(service) => service,

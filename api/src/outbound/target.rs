@@ -2,7 +2,7 @@
 
 use super::Error;
 use crate::bootstrap;
-use crate::registry::Registry;
+use crate::registry::{Kind, Registry};
 use ::http::Uri;
 use api_machinery::status::Status;
 use api_machinery::value::{i64_at, items_at, str_or_empty};
@@ -63,23 +63,25 @@ impl Target {
         }
     }
 
-    /// The address for the next request. That of a Service is a random one of its [`addresses`].
-    pub(super) async fn resolve(&self, registry: Option<&Registry>) -> Result<Address, Error> {
-        let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else {
-            return Ok((self.host.clone(), self.port, None));
-        };
-        let (service, slices) = read_service(registry, namespace, name).await.map_err(|status| match status.code {
-            // kube-apiserver uses the singular here, and clients match it.
-            404 => Error::Service(format!("service {name:?} not found")),
-            _ => Error::Service(status.message),
-        })?;
+    /// Updates the [`addresses`] of a Service.
+    pub(super) async fn refresh(&self, registry: Option<&Registry>) -> Result<(), Error> {
+        let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else { return Ok(()) };
+        let (service, slices) = read_service(registry, namespace, name).await?;
         let versions: Vec<i64> = std::iter::once(&service).chain(&slices).map(|one| one.resource_version()).collect();
         let mut resolved = self.resolved.lock().await;
         if resolved.versions != versions {
             let found = addresses(registry, &service, &slices, self.port).await;
             *resolved = Resolved { versions, addresses: found.map_err(|error| Error::Service(error.to_string()))? };
         }
-        let chosen = resolved.addresses.choose(&mut rand::rng()).cloned();
+        Ok(())
+    }
+
+    /// The address for the next request. That of a Service is a random one of the last [`Self::refresh`].
+    pub(super) async fn choose(&self, registry: Option<&Registry>) -> Result<Address, Error> {
+        let (Some((_, name)), Some(_)) = (&self.service, registry) else {
+            return Ok((self.host.clone(), self.port, None));
+        };
+        let chosen = self.resolved.lock().await.addresses.choose(&mut rand::rng()).cloned();
         chosen.ok_or_else(|| Error::Service(format!("no endpoints available for service {name:?}")))
     }
 }
@@ -89,14 +91,21 @@ pub(crate) async fn read_service(
     registry: &Registry,
     namespace: &str,
     name: &str,
-) -> Result<(Arc<Stored>, Vec<Arc<Stored>>), Status> {
-    let kind = |group, resource| registry.kinds().stored(group, resource).ok_or_else(Status::unknown_resource);
-    let (services, slices) = (kind("", "services")?, kind("discovery.k8s.io", "endpointslices")?);
-    let service = services.store()?.get(Some(namespace), name, ReadRevision::Any).await;
-    let service = service.map_err(|error| services.status(&error, name))?;
+) -> Result<(Arc<Stored>, Vec<Arc<Stored>>), Error> {
+    let store = |group, resource| {
+        let kind = registry.kinds().stored(group, resource).ok_or_else(Status::unknown_resource);
+        kind.and_then(Kind::store).map_err(|status| Error::Service(status.message))
+    };
+    let failed = |error: StorageError| match error {
+        // kube-apiserver uses the singular here, and clients match it.
+        StorageError::NotFound { .. } => Error::Service(format!("service {name:?} not found")),
+        _ if error.is_unavailable() => Error::Store(error.to_string()),
+        _ => Error::Service(error.to_string()),
+    };
+    let service = store("", "services")?.get(Some(namespace), name, ReadRevision::Any).await.map_err(failed)?;
     let options =
         ListOptions { namespace: Some(namespace.to_owned()), revision: ListRevision::Any, ..ListOptions::default() };
-    let listed = slices.store()?.list(options).await.map_err(|error| slices.status(&error, ""))?;
+    let listed = store("discovery.k8s.io", "endpointslices")?.list(options).await.map_err(failed)?;
     let own = listed.items.iter().filter(|slice| slice.label("kubernetes.io/service-name") == Some(name));
     Ok((service, own.take(SLICES_MAX).cloned().collect()))
 }

@@ -93,6 +93,11 @@ impl StorageError {
         matches!(self, Self::Store(error) if error.outcome_unknown())
     }
 
+    /// True if a read has failed because of the state of the store, not because of the request or a stored object.
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Store(_) | Self::Initializing | Self::Busy)
+    }
+
     /// True if the object exceeds the store's limit for a request.
     pub fn is_too_large(&self) -> bool {
         matches!(self, Self::Store(error) if *error == store_client::Error::REQUEST_TOO_LARGE)

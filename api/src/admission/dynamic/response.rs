@@ -25,27 +25,30 @@ pub(super) struct Response {
 #[derive(Debug)]
 pub(super) struct Failure {
     pub message: String,
-    /// True if the response exceeds a limit that kube-apiserver does not have. It may be a denial that a client has made large or deep
-    /// on purpose, so the failure policy `Ignore` does not apply.
-    pub exceeds_limit: bool,
+    /// True if the failure policy `Ignore` does not apply: the store has failed, or the response exceeds a limit that kube-apiserver does
+    /// not have. Such a response may be a denial that a client has made large or deep on purpose.
+    pub is_fatal: bool,
 }
 
 impl Failure {
     fn invalid(cause: impl std::fmt::Display) -> Self {
-        Self { message: format!("received invalid webhook response: {cause}"), exceeds_limit: false }
+        Self { message: format!("received invalid webhook response: {cause}"), is_fatal: false }
     }
 }
 
 impl From<DecodeError> for Failure {
     fn from(error: DecodeError) -> Self {
-        let exceeds_limit = matches!(error, DecodeError::TooLarge | DecodeError::UnsupportedJson(_));
-        Self { exceeds_limit, ..Self::invalid(&error) }
+        let is_fatal = matches!(error, DecodeError::TooLarge | DecodeError::UnsupportedJson(_));
+        Self { is_fatal, ..Self::invalid(&error) }
     }
 }
 
 impl From<outbound::Error> for Failure {
     fn from(error: outbound::Error) -> Self {
-        Self { message: format!("failed to call webhook: {error}"), exceeds_limit: error.is_too_large() }
+        Self {
+            message: format!("failed to call webhook: {error}"),
+            is_fatal: error.is_too_large() || error.is_of_the_store(),
+        }
     }
 }
 

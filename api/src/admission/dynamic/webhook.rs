@@ -198,7 +198,7 @@ impl Webhook {
         };
         let outcome = match response {
             Ok(response) => response.apply(request, name),
-            Err(Failure { message: error, exceeds_limit: false }) if self.ignores_failure => {
+            Err(Failure { message: error, is_fatal: false }) if self.ignores_failure => {
                 tracing::warn!(webhook = name, error, "failed to call an admission webhook; ignoring it");
                 metrics::admission::failed_open(name, self.is_mutating);
                 let prefix = if self.is_mutating { "failed-open.mutation" } else { "failed-open.validating" };

@@ -571,3 +571,20 @@ async fn webhooks_are_not_called_for_webhook_configurations() {
     }
     assert!(backend.take().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_of_the_store_does_not_skip_a_webhook() {
+    // A list waits 3 s for its cache, so the shorter timeout ends before the store returns its error.
+    for (phase, seconds) in [("validating", 30), ("mutating", 30), ("validating", 1)] {
+        let store = Arc::new(MemoryStore::new());
+        let server = Server::on(Arc::clone(&store), |registry| registry).await;
+        store.fail_ranges(Some("/registry/endpointslices"));
+        for (service, code) in [("kubernetes", 500), ("missing", 201)] {
+            let hook = json!({"name": "a.example.com", "clientConfig": {"service": {"namespace": "default", "name": service}},
+                "failurePolicy": "Ignore", "timeoutSeconds": seconds,
+                "rules": rules("configmaps"), "sideEffects": "None", "admissionReviewVersions": ["v1"]});
+            server.hooks(phase, &[hook]).await;
+            assert_eq!(server.post(MAPS, &map("m")).await.code, code, "{phase} {seconds} {service}");
+        }
+    }
+}
