@@ -48,10 +48,7 @@ pub(super) async fn create(
     }
     let name = value::str_or_empty(pod, &["spec", "serviceAccountName"]).to_owned();
     value::set(pod, &["spec", "serviceAccount"], name.clone());
-    let account = find(accounts, cx.namespace, &name).await.map_err(|why| {
-        let why = format!("error looking up service account {}/{name}: {why}", cx.namespace);
-        Status::forbidden(kind.resource(), super::name_of(pod), why)
-    })?;
+    let account = find(accounts, cx.namespace, &name, kind, pod).await?;
     let (account, memory) = pod_settings(registry, cx, accounts, &account).await?;
     let automount = value::bool_at(pod, &["spec", "automountServiceAccountToken"])
         .or_else(|| value::bool_at(&account, &["automountServiceAccountToken"]))
@@ -101,15 +98,12 @@ async fn enforcing_account(
     pod: &Value,
 ) -> Result<Option<(Value, Reserved)>, Status> {
     let Some(accounts) = registry.kinds().stored("", "serviceaccounts") else { return Ok(None) };
-    let forbidden = |why| Status::forbidden(kind.resource(), super::name_of(pod), why);
     let name = value::str_or_empty(pod, &["spec", "serviceAccountName"]);
     if name.is_empty() {
         let why = format!("no service account specified for pod {}/{}", cx.namespace, meta::name(pod));
-        return Err(forbidden(why));
+        return Err(Status::forbidden(kind.resource(), super::name_of(pod), why));
     }
-    let account = find(accounts, cx.namespace, name)
-        .await
-        .map_err(|why| forbidden(format!("error looking up service account {}/{name}: {why}", cx.namespace)))?;
+    let account = find(accounts, cx.namespace, name, kind, pod).await?;
     let (account, memory) = pod_settings(registry, cx, accounts, &account).await?;
     Ok(mountable::is_enforced(&account).then_some((account, memory)))
 }
@@ -139,8 +133,13 @@ fn fields_for_pods(account: &Value) -> &'static [&'static str] {
     &["automountServiceAccountToken", "imagePullSecrets"]
 }
 
-async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Arc<Stored>, String> {
-    let store = accounts.store().map_err(|status| status.message)?;
+/// Reads the account of a pod. Unlike in kube-apiserver, a failed read is a server error, because clients do not retry a 403.
+async fn find(accounts: &Kind, namespace: &str, name: &str, pods: &Kind, pod: &Value) -> Result<Arc<Stored>, Status> {
+    let forbidden = |why: String| {
+        let why = format!("error looking up service account {namespace}/{name}: {why}");
+        Status::forbidden(pods.resource(), super::name_of(pod), why)
+    };
+    let store = accounts.store()?;
     let attempts = if name == DEFAULT { DEFAULT_ATTEMPTS_MAX } else { 1 };
     for attempt in 1.. {
         let revision = if attempt == 1 { ReadRevision::Any } else { ReadRevision::Consistent };
@@ -149,10 +148,11 @@ async fn find(accounts: &Kind, namespace: &str, name: &str) -> Result<Arc<Stored
             Err(StorageError::NotFound { .. }) if attempt > attempts => break,
             Err(StorageError::NotFound { .. }) if attempt == 1 => {}
             Err(StorageError::NotFound { .. }) => tokio::time::sleep(RETRY_AFTER).await,
-            Err(error) => return Err(error.to_string()),
+            Err(StorageError::BadRequest(why)) => return Err(forbidden(why)),
+            Err(error) => return Err(accounts.status(&error, name)),
         }
     }
-    Err(format!("serviceaccount {} not found", quote(name)))
+    Err(forbidden(format!("serviceaccount {} not found", quote(name))))
 }
 
 /// Validates a mirror pod, which represents a static pod in the API. It must not get permissions that the static pod does

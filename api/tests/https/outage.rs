@@ -53,3 +53,22 @@ async fn a_node_gets_500_instead_of_403_while_its_pods_cannot_be_read() {
         assert_eq!(reply.code, want);
     }
 }
+
+#[tokio::test]
+async fn a_token_request_of_a_node_gets_500_instead_of_403_while_csi_drivers_cannot_be_read() {
+    for (failing, want) in [(None, 403), (Some("/registry/csidrivers"), 500)] {
+        let store = Arc::new(MemoryStore::new());
+        store.fail_ranges(failing);
+        let server = server_on(store).await;
+        let mut admin = server.admin().await;
+        assert_eq!(admin.post(ACCOUNTS, json!({"metadata": {"name": "a"}})).await.code, 201);
+        let spec = json!({"nodeName": "n", "serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}],
+            "volumes": [{"name": "v", "csi": {"driver": "vault.example.com"}}]});
+        let pod = admin.post("/api/v1/namespaces/default/pods", json!({"metadata": {"name": "p"}, "spec": spec})).await;
+        let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": pod.json()["metadata"]["uid"]});
+        let request = json!({"spec": {"audiences": ["vault"], "boundObjectRef": bound}});
+        let identity = server.ca.client("system:node:n", "system:nodes");
+        let mut node = server.dial(Some(&identity)).connect(server.address).await;
+        assert_eq!(node.post(&format!("{ACCOUNTS}/a/token"), request).await.code, want);
+    }
+}

@@ -59,8 +59,9 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     if registry.authorizer().permits(&Attributes { version: "v1", ..more }).await {
         return Ok(());
     }
+    let unreadable = |error| Status::internal_error(format_args!("failed to read volumes and CSI drivers: {error}"));
     if let Some(nodes) = registry.authorizer().nodes()
-        && nodes.volumes_need_token(&pod, audience).await
+        && nodes.volumes_need_token(&pod, audience).await.map_err(unreadable)?
     {
         return Ok(());
     }

@@ -10,7 +10,7 @@ mod volumes;
 
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
-use api_storage::Storage;
+use api_storage::{Storage, StorageError};
 use pods::{Collect, Kind, Pods};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -89,7 +89,7 @@ impl NodeAuthorizer {
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
-    pub(crate) async fn volumes_need_token(&self, pod: &Value, audience: &str) -> bool {
+    pub(crate) async fn volumes_need_token(&self, pod: &Value, audience: &str) -> Result<bool, StorageError> {
         self.volumes.drivers_request_token(pod, audience).await
     }
 

@@ -287,3 +287,27 @@ async fn the_parameters_of_a_policy_are_authorized_with_their_api_version() {
     server.post("/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies", &policy).await.expect(422);
     assert_eq!(webhook.take()[0].body["spec"]["resourceAttributes"]["resource"], "secrets");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_forbidden_if_the_store_fails_to_read_its_account() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    for (failing, code) in [(Some("/registry/serviceaccounts/"), 500), (None, 403)] {
+        store.fail_ranges(failing);
+        server.post(super::webhooks::PODS, &pod("p")).await.expect(code);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_is_not_invalid_if_the_store_fails_to_read_its_policy() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let mut server = Server::on(Arc::clone(&store), |registry| registry).await;
+    act_with(&mut server, json!({"verbs": ["get"], "apiGroups": [""], "resources": ["configmaps"]}));
+    let path = format!("{}/validatingadmissionpolicybindings", super::webhooks::ADMISSION);
+    let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"],
+        "paramRef": {"name": "m", "parameterNotFoundAction": "Deny"}}});
+    for (failing, code) in [(Some("/registry/validatingadmissionpolicies"), 500), (None, 422)] {
+        store.fail_ranges(failing);
+        server.post(&path, &binding).await.expect(code);
+    }
+}

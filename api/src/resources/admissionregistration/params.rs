@@ -107,7 +107,7 @@ impl<S: Strategy> ParamAccess<S> {
         let (field, problem) = match self.policies {
             None if has(spec, "paramKind") => ("paramKind", policy_problem(cx, registry, &spec["paramKind"]).await),
             Some(policies) if has(spec, "paramRef") => {
-                ("paramRef", binding_problem(cx, registry, policies, spec).await)
+                ("paramRef", binding_problem(cx, registry, policies, spec).await?)
             }
             _ => return Ok(()),
         };
@@ -132,13 +132,13 @@ async fn policy_problem(cx: &Cx<'_>, registry: &Registry, kind: &Value) -> Optio
     })
 }
 
-async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec: &Value) -> Option<String> {
-    let policy = async {
-        let kind = registry.kinds().stored(GROUP, policies)?;
-        let stored = kind.store().ok()?.get(None, text(spec, "policyName"), ReadRevision::Any).await.ok()?;
-        stored.decode().ok()
-    };
-    let policy = policy.await;
+async fn binding_problem(
+    cx: &Cx<'_>,
+    registry: &Registry,
+    policies: &str,
+    spec: &Value,
+) -> Result<Option<String>, Status> {
+    let policy = read_policy(registry, policies, text(spec, "policyName")).await?;
     let kind = policy.as_ref().map(|policy| &policy["spec"]["paramKind"]).filter(|kind| !kind.is_null());
     // Without the kind of the parameters, the user needs access to all kinds.
     let [group, version, resource] =
@@ -148,17 +148,26 @@ async fn binding_problem(cx: &Cx<'_>, registry: &Registry, policies: &str, spec:
     let attributes = Attributes::on_object(cx.user, verb, &group, &resource, text(reference, "name"))
         .in_namespace(text(reference, "namespace"));
     if registry.authorizer().permits(&Attributes { version: &version, ..attributes }).await {
-        return None;
+        return Ok(None);
     }
     let user = shown(cx.user);
-    Some(match policy {
+    Ok(Some(match policy {
         Some(_) => format!("user {user} does not have \"{verb}\" permission on the object referenced by paramRef"),
         None => format!(
             "unable to get policy {} to determine minimum required permissions and user {user} does not have \"{verb}\" \
              permission for all groups, versions and resources",
             text(spec, "policyName")
         ),
-    })
+    }))
+}
+
+/// `None` if the policy does not exist or is damaged.
+async fn read_policy(registry: &Registry, policies: &str, name: &str) -> Result<Option<Value>, Status> {
+    let Some(kind) = registry.kinds().stored(GROUP, policies) else { return Ok(None) };
+    match kind.store()?.get(None, name, ReadRevision::Any).await {
+        Err(error) if error.is_unavailable() => Err(kind.status(&error, name)),
+        read => Ok(read.and_then(|stored| stored.decode()).ok()),
+    }
 }
 
 /// Group, version and resource of a kind. The resource of an unknown kind is `*`.

@@ -88,10 +88,9 @@ impl Volumes {
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
-    pub(super) async fn drivers_request_token(&self, pod: &Value, audience: &str) -> bool {
-        if let Err(error) = tokio::try_join!(self.catch_up(), self.drivers.catch_up()) {
-            tracing::warn!(%error, "failed to refresh the caches of volumes and CSI drivers; using cached ones");
-        }
+    /// Fails if the caches show no such driver and could not catch up.
+    pub(super) async fn drivers_request_token(&self, pod: &Value, audience: &str) -> Result<bool, StorageError> {
+        let caught_up = tokio::try_join!(self.catch_up(), self.drivers.catch_up());
         let requests = |driver: &str| {
             let Some(driver) = self.drivers.cached_object(None, driver) else { return false };
             let audiences = Extract::of(&driver, AUDIENCES, TOKEN_BYTES_MAX, |driver| {
@@ -103,8 +102,9 @@ impl Volumes {
         let volumes = items_at(pod, &["spec", "volumes"]).iter();
         let claims = references(pod).into_iter().filter(|(kind, _)| *kind == Referenced::PersistentVolumeClaim);
         let mut claimed = claims.filter_map(|(_, claim)| self.volume_of((meta::namespace(pod), claim.as_str())));
-        volumes.filter_map(|volume| str_at(volume, &["csi", "driver"])).any(requests)
-            || claimed.any(|volume| requests(driver_of(&volume).first()))
+        let is_requested = volumes.filter_map(|volume| str_at(volume, &["csi", "driver"])).any(requests)
+            || claimed.any(|volume| requests(driver_of(&volume).first()));
+        if is_requested { Ok(true) } else { caught_up.map(|_| false) }
     }
 
     /// The volume that a claim names.
