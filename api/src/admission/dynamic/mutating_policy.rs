@@ -3,7 +3,7 @@
 use super::Rounds;
 use super::config::Bound;
 use super::environment::Purpose;
-use super::policy::{Binding, InputError, Policy, denial};
+use super::policy::{Binding, Error, Policy, denial};
 use super::request::Request;
 use super::view::View;
 use api_machinery::patch::{self, JsonPatchError};
@@ -21,20 +21,16 @@ pub(super) async fn run(
     if object.is_null() {
         return Ok(());
     }
-    let selected = policy.select(request, object).await?;
+    let selected = policy.select(request, object).await;
     let Some((kind, param_kind)) = tolerate(request, object, policy, None, selected)? else { return Ok(()) };
     for binding in &bound.bindings {
-        let params = binding.select(request, object, param_kind).await?;
+        let params = binding.select(request, object, param_kind).await;
         for param in tolerate(request, object, policy, Some(binding), params)? {
             let id = format!("{}/{}/{}", policy.name, binding.name, param.name());
             if !rounds.is_due(&id) {
                 continue;
             }
-            let read = match param.read(request).await {
-                Ok(read) => Ok(Some(read)),
-                Err(InputError::Overloaded(status)) => return Err(status),
-                Err(InputError::Unreadable(status)) => Err(status.message),
-            };
+            let read = param.read(request).await.map(Some);
             let Some((params, _memory)) = tolerate(request, object, policy, Some(binding), read)? else { continue };
             let mut view = View::new(request, kind, object).await?;
             let matches = policy.scope.matches(&view, &params).await?;
@@ -85,16 +81,18 @@ fn tolerate<T: Default>(
     object: &Value,
     policy: &Policy,
     binding: Option<&Binding>,
-    result: Result<T, String>,
+    result: Result<T, impl Into<Error>>,
 ) -> Result<T, Status> {
+    let error = match result {
+        Ok(value) => return Ok(value),
+        Err(error) => error.into().ignorable()?,
+    };
     if policy.ignores_failure {
-        return Ok(result.unwrap_or_default());
+        return Ok(T::default());
     }
-    result.map_err(|error| {
-        let origin = match binding {
-            Some(binding) => format!("'{}' with binding '{}'", policy.name, binding.name),
-            None => format!("{:?}", policy.name),
-        };
-        denial(request, object, "", format!("policy {origin} denied request: {error}"))
-    })
+    let origin = match binding {
+        Some(binding) => format!("'{}' with binding '{}'", policy.name, binding.name),
+        None => format!("{:?}", policy.name),
+    };
+    Err(denial(request, object, "", format!("policy {origin} denied request: {error}")))
 }

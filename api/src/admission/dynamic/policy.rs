@@ -10,7 +10,7 @@ use api_machinery::meta;
 use api_machinery::selector::{FieldSelector, LabelSelector};
 use api_machinery::status::{Cause, Status, reason};
 use api_machinery::value::{get, items_at, str_or_empty};
-use api_storage::{ListOptions, ListRevision, Predicate, StorageError, Stored};
+use api_storage::{ListOptions, ListRevision, Predicate, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -52,23 +52,43 @@ pub(super) struct Param<'a> {
     is_first: bool,
 }
 
-/// The outer error, a failure of the store, ends the request. The failure policy applies to the inner one.
-type Selection<T> = Result<Result<T, String>, Status>;
-
-/// Failure to read a parameter, or to convert the object for a policy.
+/// Failure of a step of a policy.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InputError {
-    /// The memory or the time is used up. This ends the request whatever the failure policy is, because any user can cause it.
+pub(super) enum Error {
+    /// Ends the request whatever the failure policy is: the store has failed, or the memory or the time is used up, which any user
+    /// can cause.
     #[error("{0}")]
-    Overloaded(Status),
+    Fatal(Status),
     /// The failure policy applies.
     #[error("{0}")]
-    Unreadable(Status),
+    Ignorable(String),
 }
 
-impl From<Status> for InputError {
+impl Error {
+    /// The message to which the failure policy applies, or else the status that ends the request.
+    pub(super) fn ignorable(self) -> Result<String, Status> {
+        match self {
+            Self::Fatal(status) => Err(status),
+            Self::Ignorable(message) => Ok(message),
+        }
+    }
+
+    /// Adds kube-apiserver's prefix for an error in the configuration of a `policy` or a `binding`.
+    pub(super) fn configuring(self, part: &str) -> Self {
+        self.ignorable().map_or_else(Self::Fatal, |why| Self::Ignorable(format!("failed to configure {part}: {why}")))
+    }
+}
+
+impl From<String> for Error {
+    fn from(message: String) -> Self {
+        Self::Ignorable(message)
+    }
+}
+
+/// A 500 is ignorable, because it is also the code for a failed conversion webhook. Reads of the store must check for it themselves.
+impl From<Status> for Error {
     fn from(status: Status) -> Self {
-        if matches!(status.code, 429 | 504) { Self::Overloaded(status) } else { Self::Unreadable(status) }
+        if matches!(status.code, 429 | 503 | 504) { Self::Fatal(status) } else { Self::Ignorable(status.message) }
     }
 }
 
@@ -122,21 +142,21 @@ impl Policy {
         &self,
         request: &Request<'a>,
         object: &Value,
-    ) -> Selection<Option<(&'a Kind, Option<&'a Kind>)>> {
-        let kinds = select_kind(&self.matcher, request, object).await?.and_then(|kind| {
+    ) -> Result<Option<(&'a Kind, Option<&'a Kind>)>, Error> {
+        let kinds = select_kind(&self.matcher, request, object).await.and_then(|kind| {
             let Some(kind) = kind else { return Ok(None) };
             Ok(Some((kind, param_kind(request.served(), &self.param_kind)?)))
         });
-        Ok(kinds.map_err(|why| format!("failed to configure policy: {why}")))
+        kinds.map_err(|error| error.configuring("policy"))
     }
 }
 
 /// As [`Matcher::select`]. A namespace that cannot be read ends the request. The failure policy applies to a missing namespace,
 /// and to an invalid selector, which also has the code 500.
-async fn select_kind<'a>(matcher: &Matcher, request: &Request<'a>, object: &Value) -> Selection<Option<&'a Kind>> {
+async fn select_kind<'a>(matcher: &Matcher, request: &Request<'a>, object: &Value) -> Result<Option<&'a Kind>, Error> {
     match matcher.select(request, object).await {
-        Err(status) if status.code >= 500 && matcher.has_valid_selectors() => Err(status),
-        outcome => Ok(outcome.map_err(|status| status.message)),
+        Err(status) if status.code >= 500 && matcher.has_valid_selectors() => Err(Error::Fatal(status)),
+        outcome => Ok(outcome?),
     }
 }
 
@@ -168,36 +188,32 @@ impl Binding {
         request: &Request<'_>,
         object: &Value,
         param_kind: Option<&'a Kind>,
-    ) -> Selection<Vec<Param<'a>>> {
-        let params = match (select_kind(&self.matcher, request, object).await?, param_kind) {
-            (Err(why), _) => Err(why),
+    ) -> Result<Vec<Param<'a>>, Error> {
+        let params = match (select_kind(&self.matcher, request, object).await, param_kind) {
+            (Err(error), _) => Err(error),
             (Ok(None), _) => Ok(Vec::new()),
-            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await?,
+            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await,
             _ => Ok(vec![Param { object: None, is_first: true }]),
         };
-        Ok(params.map_err(|why| format!("failed to configure binding: {why}")))
+        params.map_err(|error| error.configuring("binding"))
     }
 
-    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Selection<Vec<Param<'a>>> {
+    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Result<Vec<Param<'a>>, Error> {
         let stored_as =
             kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
-        let store = stored_as.unwrap_or(kind).store().map_err(|status| status.message);
-        let listed = match (self.list_options(kind, request), store) {
-            (Ok(options), Ok(store)) => store.list(options).await,
-            (Err(why), _) | (_, Err(why)) => return Ok(Err(why)),
-        };
-        let found = match listed {
+        let options = self.list_options(kind, request)?;
+        let found = match stored_as.unwrap_or(kind).store()?.list(options).await {
             Ok(page) => page.items,
-            Err(error @ (StorageError::Store(_) | StorageError::Initializing | StorageError::Busy)) => {
-                return Err(kind.status(&error, ""));
-            }
-            Err(error) => return Ok(Err(error.to_string())),
+            Err(error) if error.is_unavailable() => return Err(Error::Fatal(kind.status(&error, ""))),
+            Err(error) => return Err(Error::Ignorable(error.to_string())),
         };
         if found.is_empty() && self.param_ref["parameterNotFoundAction"] == "Deny" {
-            return Ok(Err("no params found for policy binding with `Deny` parameterNotFoundAction".into()));
+            return Err(Error::Ignorable(
+                "no params found for policy binding with `Deny` parameterNotFoundAction".into(),
+            ));
         }
         let params = found.into_iter().enumerate();
-        Ok(Ok(params.map(|(index, stored)| Param { object: Some((kind, stored)), is_first: index == 0 }).collect()))
+        Ok(params.map(|(index, stored)| Param { object: Some((kind, stored)), is_first: index == 0 }).collect())
     }
 
     /// The options of the list that returns the parameters.
@@ -230,7 +246,7 @@ impl Param<'_> {
     }
 
     /// The decoded parameter and its memory, which stays reserved while the evaluation waits, for example for the slow lane.
-    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), InputError> {
+    pub(super) async fn read(&self, request: &Request<'_>) -> Result<(Value, Option<Reserved>), Error> {
         let Some((kind, stored)) = &self.object else { return Ok((Value::Null, None)) };
         // A user can create any number of parameters, and the work for each grows with its size and that of the object.
         if !self.is_first {

@@ -2,7 +2,7 @@
 
 use super::activation::Activation;
 use super::config::Bound;
-use super::policy::{Binding, InputError, Policy, Validation, denial};
+use super::policy::{Binding, Error, Policy, Validation, denial};
 use super::request::Request;
 use super::view::View;
 use crate::metrics;
@@ -47,24 +47,25 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
             format!("ValidatingAdmissionPolicy '{}'{binding} denied request: {message}", policy.name),
         )
     };
-    let (kind, param_kind) = match policy.select(request, object).await? {
+    let (kind, param_kind) = match policy.select(request, object).await {
         Ok(Some(kinds)) => kinds,
-        Err(error) if !policy.ignores_failure => return Err(deny(None, "", &error)),
+        Err(Error::Fatal(status)) => return Err(status),
+        Err(Error::Ignorable(error)) if !policy.ignores_failure => return Err(deny(None, "", &error)),
         _ => return Ok(()),
     };
     let (mut denied, mut annotations) = (None, BTreeMap::<&str, BTreeSet<String>>::new());
     for binding in &bound.bindings {
-        let params = binding.select(request, object, param_kind).await?;
-        let mut error = params.as_ref().err().cloned();
-        for param in params.unwrap_or_default() {
-            let view = View::new(request, kind, object).await.map_err(InputError::from);
+        let (params, mut error) = match binding.select(request, object, param_kind).await {
+            Ok(params) => (params, None),
+            Err(error) => (Vec::new(), Some(error.ignorable()?)),
+        };
+        for param in params {
+            let view = View::new(request, kind, object).await.map_err(Error::from);
             let findings = match (view, param.read(request).await) {
                 (Ok(view), Ok((params, _memory))) => evaluate(policy, &view, &params).await?,
-                (Err(InputError::Overloaded(status)), _) | (_, Err(InputError::Overloaded(status))) => {
-                    return Err(status);
-                }
-                (Err(InputError::Unreadable(status)), _) | (_, Err(InputError::Unreadable(status))) => {
-                    Findings { error: Some(format!("failed to configure binding: {status}")), ..Findings::default() }
+                (Err(Error::Fatal(status)), _) | (_, Err(Error::Fatal(status))) => return Err(status),
+                (Err(error), _) | (_, Err(error)) => {
+                    Findings { error: Some(error.configuring("binding").to_string()), ..Findings::default() }
                 }
             };
             for failure in findings.failures {
