@@ -55,7 +55,11 @@ impl Webhook {
         let response = client
             .post(registry, None, request.clone(), TIMEOUT, RESPONSE_BYTES_MAX + ESCAPE_BYTES_MAX * request.len())
             .await
-            .map_err(|error| failure(format!("{source} failed: {error}")))?;
+            .map_err(|error| {
+                let message = format!("{source} failed: {error}");
+                // Admission policies do not ignore a 503.
+                if error.is_of_the_store() { Status::service_unavailable(message) } else { failure(message) }
+            })?;
         if let Some(user) = user
             && response.len() > BRIEF_OBJECT_BYTES_MAX
         {

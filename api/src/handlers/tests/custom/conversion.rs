@@ -286,3 +286,22 @@ async fn a_mutation_in_another_version_keeps_nulls_and_hides_no_default() {
         assert!(code != 201 || created["spec"] == json!({"lined": null, "size": 2}), "{created}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_policy_is_not_skipped_if_the_store_fails_during_its_conversion() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    store.fail_ranges(Some("/registry/endpointslices"));
+    let mut definition = definition("example.com", "hats");
+    definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"service": {"namespace": "default", "name": "kubernetes"}}}});
+    server.define(&definition).await;
+    let spec =
+        json!({"matchConstraints": hats_of("v2"), "failurePolicy": "Ignore", "validations": [{"expression": "false"}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let red = hat("a", json!({"color": "red"}));
+    server.post(HATS, &red).await.expect(503);
+    // The Service has no endpoints, which is a failure of the webhook.
+    store.fail_ranges(None);
+    server.post(HATS, &red).await.expect(201);
+}
