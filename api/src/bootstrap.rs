@@ -80,10 +80,13 @@ pub(crate) async fn until_store_responds<T>(attempt: impl AsyncFn() -> Result<T,
     }
 }
 
-/// True if a retry can succeed. Errors of the store itself, such as a missing leader, have no reason.
+/// True if a retry can succeed. Errors of the store itself, such as a missing leader, have no reason. A missing key of the
+/// encryption can be added while the server waits.
 fn is_transient(status: &Status) -> bool {
     let is_of_the_store = status.http_code() >= 500 && status.reason.is_empty();
-    is_of_the_store || matches!(status.reason.as_str(), reason::TIMEOUT | reason::TOO_MANY_REQUESTS)
+    is_of_the_store
+        || StorageError::is_decryption_failure(status)
+        || matches!(status.reason.as_str(), reason::TIMEOUT | reason::TOO_MANY_REQUESTS)
 }
 
 /// True if the store does not serve requests at the moment. A full store still serves the reads and deletions that free space.
@@ -192,6 +195,19 @@ mod tests {
     use super::*;
     use api_machinery::gvk::GroupResource;
     use tokio::time::Instant;
+
+    #[test]
+    fn a_server_waits_for_a_missing_key_although_that_is_an_internal_error() {
+        let source =
+            api_storage::EncryptionConfig::default().open("", "secrets", b"k", &"k8s:enc:x".into()).unwrap_err();
+        let error = StorageError::Unreadable { key: "k".into(), source };
+        for name in ["", "s"] {
+            let status = error.status(GroupResource { group: "", resource: "secrets" }, name);
+            assert_eq!(status.reason, reason::INTERNAL_ERROR);
+            assert!(is_unavailable(&status));
+        }
+        assert!(!is_unavailable(&Status::internal_error("other")));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_server_waits_for_members_that_start_an_hour_later() {

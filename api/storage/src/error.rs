@@ -7,6 +7,7 @@ use api_machinery::status::{Expired, Status};
 
 /// Seconds after which a client should retry when the storage is not ready.
 pub const RETRY_AFTER_SECONDS: u32 = 1;
+const DECRYPTION_FAILED: &str = "DecryptionFailed";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
@@ -109,6 +110,11 @@ impl StorageError {
         limits.iter().any(|error| *status == store_status(error))
     }
 
+    /// True if `status` reports an object that cannot be decrypted.
+    pub fn is_decryption_failure(status: &Status) -> bool {
+        status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == DECRYPTION_FAILED)
+    }
+
     /// The response for the client, with kube-apiserver's message.
     pub fn status(&self, resource: GroupResource<'_>, name: &str) -> Status {
         match self {
@@ -130,8 +136,8 @@ impl StorageError {
             Self::BadRequest(message) => Status::bad_request(message.clone()),
             Self::Store(error) => store_status(error),
             // Only the error of a list names the object, as in kube-apiserver.
-            Self::Unreadable { source, .. } if !name.is_empty() => Status::failure(500, "", source.to_string()),
-            Self::Unreadable { .. } => Status::failure(500, "", self.to_string()),
+            Self::Unreadable { source, .. } if !name.is_empty() => decryption_status(source),
+            Self::Unreadable { .. } => decryption_status(self),
             Self::Corrupt { .. } | Self::Envelope(_) | Self::Undecodable { .. } => Status::internal_error(self),
         }
     }
@@ -142,6 +148,15 @@ impl StorageError {
 /// showing the error.
 fn store_status(error: &store_client::Error) -> Status {
     Status::failure(500, "", error.to_string())
+}
+
+/// An internal error. Unlike in kube-apiserver, its cause has a reason, by which a starting server knows that it must wait for a key.
+fn decryption_status(error: impl std::fmt::Display) -> Status {
+    let mut status = Status::internal_error(error);
+    for cause in status.details.iter_mut().flat_map(|details| &mut details.causes) {
+        DECRYPTION_FAILED.clone_into(&mut cause.reason);
+    }
+    status
 }
 
 /// Failure of [`crate::ResourceStore::guaranteed_update`]: a storage error, or the error returned by the caller's function.

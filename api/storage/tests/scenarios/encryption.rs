@@ -132,7 +132,8 @@ async fn an_object_whose_key_is_missing_fails_alone_until_the_key_is_back() {
     let one = server.pods.get(Some(NAMESPACE), "lost", ReadRevision::Consistent).await.unwrap_err();
     let pods = api_machinery::gvk::GroupResource { group: "", resource: "pods" };
     let status = one.status(pods, "lost");
-    assert_eq!((status.code, status.reason.as_str(), status.message.as_str()), (500, "", message));
+    assert_eq!((status.code, status.reason.as_str()), (500, "InternalError"));
+    assert_eq!(status.message, format!("Internal error occurred: {message}"));
     let other = || Some("other".to_owned());
     let listed = server.list(ListOptions { namespace: other(), ..Default::default() }).await.unwrap();
     assert_eq!(listed.names, ["fine"]);
