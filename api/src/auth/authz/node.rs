@@ -10,7 +10,7 @@ mod volumes;
 
 use crate::auth::authz::{Attributes, Rule};
 use api_machinery::gotext::quote;
-use api_storage::{Storage, StorageError};
+use api_storage::{Resource, ResourceStore, Storage, StorageError};
 use pods::{Collect, Kind, Pods};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -31,6 +31,8 @@ const BRIEF_PODS_MAX: usize = 1_000;
 pub struct NodeAuthorizer {
     pods: Pods,
     volumes: Volumes,
+    /// The first `get` of a node starts their cache.
+    certificate_requests: ResourceStore,
     rules: Vec<Rule>,
 }
 
@@ -52,7 +54,14 @@ fn deny(reason: impl Into<Cow<'static, str>>) -> Outcome {
 impl NodeAuthorizer {
     /// An authorizer that reads the pods and volumes of the nodes from this storage. `rules` are those of the ClusterRole `system:node`.
     pub fn new(storage: &Storage, rules: Vec<Rule>) -> Self {
-        Self { pods: Pods::new(storage), volumes: Volumes::new(storage), rules }
+        let requests =
+            Resource::new("certificates.k8s.io", "v1", "podcertificaterequests", "PodCertificateRequest", true);
+        Self {
+            pods: Pods::new(storage),
+            volumes: Volumes::new(storage),
+            certificate_requests: storage.resource(requests),
+            rules,
+        }
     }
 
     /// True if a decision may scan more than [`BRIEF_PODS_MAX`] pods. Heartbeats scan none.
@@ -79,6 +88,7 @@ impl NodeAuthorizer {
             self.pods.catch_up().await?;
             match attributes.resource {
                 "persistentvolumes" | "volumeattachments" | "secrets" => self.volumes.catch_up().await,
+                "podcertificaterequests" => self.certificate_requests.catch_up().await,
                 _ => Ok(()),
             }
         };
@@ -128,7 +138,7 @@ impl NodeAuthorizer {
             }
             // Nodes need no single ResourceSlice.
             ("resource.k8s.io", "resourceslices") => self.get(node, None, attributes),
-            ("certificates.k8s.io", "podcertificaterequests") => pod_certificate_request(node, attributes),
+            ("certificates.k8s.io", "podcertificaterequests") => self.pod_certificate_request(node, attributes),
             _ if self.rules.iter().any(|rule| rule.allows(attributes)) => Ok(()),
             _ => deny(""),
         }
@@ -186,6 +196,24 @@ impl NodeAuthorizer {
         self.related(node, Kind::ServiceAccount, attributes)
     }
 
+    /// NodeRestriction checks new requests.
+    fn pod_certificate_request(&self, node: &str, attributes: &Attributes<'_>) -> Outcome {
+        if !attributes.subresource.is_empty() {
+            return deny("nodes may not access the status subresource of PodCertificateRequests");
+        }
+        match attributes.verb {
+            "create" => Ok(()),
+            "get" => {
+                let request = self.certificate_requests.cached_object(Some(attributes.namespace), attributes.name);
+                let is_own = request.is_some_and(|request| request.field("spec.nodeName") == Some(node));
+                if is_own { Ok(()) } else { Err(Denial { reason: unrelated(node).into(), is_unrelated: true }) }
+            }
+            "list" | "watch" if attributes.selects("spec.nodeName", node) => Ok(()),
+            "list" | "watch" => deny("can only list/watch podcertificaterequests with nodeName field selector"),
+            verb => deny(format!("nodes may not {verb} podcertificaterequests")),
+        }
+    }
+
     fn pod(&self, node: &str, attributes: &Attributes<'_>) -> Outcome {
         match (attributes.subresource, attributes.verb) {
             ("", "get") => self.related(node, Kind::Pod, attributes),
@@ -241,19 +269,6 @@ fn lease(node: &str, attributes: &Attributes<'_>) -> Outcome {
         return deny("can only access node lease with the same name as the requesting node");
     }
     Ok(())
-}
-
-/// NodeRestriction checks new requests. Kubelets read them only by list and watch.
-fn pod_certificate_request(node: &str, attributes: &Attributes<'_>) -> Outcome {
-    if !attributes.subresource.is_empty() {
-        return deny("nodes may not access the status subresource of PodCertificateRequests");
-    }
-    match attributes.verb {
-        "create" => Ok(()),
-        "list" | "watch" if attributes.selects("spec.nodeName", node) => Ok(()),
-        "list" | "watch" => deny("can only list/watch podcertificaterequests with nodeName field selector"),
-        verb => deny(format!("nodes may not {verb} podcertificaterequests")),
-    }
 }
 
 fn csi_node(node: &str, attributes: &Attributes<'_>) -> Outcome {

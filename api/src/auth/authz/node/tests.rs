@@ -398,3 +398,19 @@ async fn a_node_loses_access_to_a_resource_claim_that_is_removed_from_the_status
         assert_eq!(cluster.ask("n1", "get", "resource.k8s.io:a@resourceclaims/generated").await, want);
     }
 }
+
+#[tokio::test]
+async fn a_node_may_get_only_its_own_certificate_requests() {
+    let cluster = Cluster::start();
+    let resource = Resource::new("certificates.k8s.io", "v1", "podcertificaterequests", "PodCertificateRequest", true);
+    let requests = cluster.storage.resource(resource);
+    for (name, node) in [("own", "n1"), ("other", "n2")] {
+        let value = json!({"metadata": {"name": name, "namespace": "a", "uid": name}, "spec": {"nodeName": node}});
+        let fields = crate::resources::certificates::pod_request::PodCertificateRequest.fields(&value);
+        requests.create(Some("a"), name, NewObject { value: &value, fields }, None).await.expect("created");
+    }
+    for (namespace, name, want) in [("a", "own", "ok"), ("a", "other", UNRELATED), ("b", "own", UNRELATED)] {
+        let what = format!("certificates.k8s.io:{namespace}@podcertificaterequests/{name}");
+        assert_eq!(cluster.ask("n1", "get", &what).await, want, "{what}");
+    }
+}
