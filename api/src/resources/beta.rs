@@ -47,11 +47,11 @@ betas! {
 
 const SAME: Conversion = Conversion::Names(&[]);
 
-/// v1beta1 also has two deprecated fields for the key. v1 cannot store them, so a request needs `stubPKCS10Request`.
+/// v1beta1 also has two deprecated fields for the key.
 const WITH_KEY: Conversion = Conversion::Functions {
-    store: drop_key,
-    show: |_| {},
-    configure: |config, _| drop_key(config),
+    store: pod_request::bare_key::store,
+    show: pod_request::bare_key::show,
+    configure: |config, _| pod_request::bare_key::store(config),
     unprune: |_, _, _| {},
     restore: |_, _| {},
     names: &[],
@@ -96,12 +96,6 @@ impl Strategy for Beta {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         self.stored.row(object, now)
-    }
-}
-
-fn drop_key(request: &mut Value) {
-    for field in ["pkixPublicKey", "proofOfPossession"] {
-        value::remove(request, &["spec", field]);
     }
 }
 

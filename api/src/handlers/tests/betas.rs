@@ -4,6 +4,9 @@ use super::Server;
 use crate::runtime_config::RuntimeConfig;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::schema::{Schema, protobuf};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rcgen::{PublicKeyData, SigningKey};
 use serde_json::json;
 
 async fn with_betas() -> Server {
@@ -89,4 +92,37 @@ async fn the_status_of_a_pod_group_cannot_change_its_metadata() {
     for key in ["labels", "ownerReferences"] {
         assert_eq!(group["metadata"].get(key), None, "{key}");
     }
+}
+
+#[tokio::test]
+async fn a_pod_certificate_request_of_v1beta1_can_have_a_bare_key() {
+    let [beta, v1] = ["v1beta1", "v1"]
+        .map(|version| format!("/apis/certificates.k8s.io/{version}/namespaces/default/podcertificaterequests"));
+    let (server, key) = (with_betas().await, rcgen::KeyPair::generate().unwrap());
+    let request = json!({"metadata": {"name": "a"}, "spec": {
+        "signerName": "x.io/s", "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
+        "nodeName": "n", "nodeUID": "3", "pkixPublicKey": STANDARD.encode(key.subject_public_key_info()),
+        "proofOfPossession": STANDARD.encode(key.sign(b"1").unwrap())}});
+    server.post(&beta, &request).await.expect(201);
+    for (field, value, error) in [
+        ("podUID", "2", "could not verify proof-of-possession signature"),
+        ("pkixPublicKey", "AAAA", "must be a valid PKIX-serialized public key"),
+        ("proofOfPossession", "", "exactly one of"),
+        ("stubPKCS10Request", "AAAA", "exactly one of"),
+    ] {
+        let mut invalid = request.clone();
+        invalid["spec"][field] = value.into();
+        let (code, _, message) = server.post(&beta, &invalid).await.rejection();
+        assert!(code == 422 && message.contains(error), "{message}");
+    }
+
+    let [beta, v1] = [beta, v1].map(|path| path + "/a");
+    for path in [&v1, &beta] {
+        server.put(path, &server.get(path).await.json()).await.expect(200);
+    }
+    server.patch(&beta, "merge-patch", &json!({"spec": {"pkixPublicKey": "AAAA"}})).await.expect(422);
+    server.patch(&v1, "merge-patch", &json!({"metadata": {"annotations": null}})).await.expect(422);
+    let shown = server.get(&beta).await.expect(200);
+    assert_eq!(shown["spec"]["pkixPublicKey"], request["spec"]["pkixPublicKey"]);
+    assert_eq!(shown["metadata"].get("annotations"), None);
 }

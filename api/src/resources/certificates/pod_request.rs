@@ -1,5 +1,6 @@
 //! PodCertificateRequest: a kubelet asks a signer for the certificate of a pod.
 
+pub(crate) mod bare_key;
 mod issued;
 
 use super::{bytes, is_kubernetes_signer, signatures};
@@ -65,12 +66,13 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        validate(&object["spec"])
+        validate(object)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
         let mut errors = ErrorList::new();
         check::immutable(&new["spec"], &old["spec"], &Path::root("spec"), &mut errors);
+        bare_key::validate_update(new, old, &mut errors);
         errors
     }
 
@@ -144,7 +146,8 @@ fn problem(path: &Path, detail: impl Into<String>) -> Error {
     Error::new(ErrorKind::Invalid, path, None, detail)
 }
 
-fn validate(spec: &Value) -> ErrorList {
+fn validate(object: &Value) -> ErrorList {
+    let spec = &object["spec"];
     let mut errors = ErrorList::new();
     let path = Path::root("spec");
     check::signer_name(text(spec, "signerName"), &path.child("signerName"), &mut errors);
@@ -168,7 +171,15 @@ fn validate(spec: &Value) -> ErrorList {
         let text = format!("must be in the range [{EXPIRATION_SECONDS_MIN}, {seconds_max}]");
         errors.push(Error::invalid(&path.child("maxExpirationSeconds"), seconds, text));
     }
-    validate_request(spec, &path, &mut errors);
+    let request = bytes(spec, "stubPKCS10Request");
+    match bare_key::count_fields(object) {
+        0 if !request.is_empty() => validate_request(&request, &path, &mut errors),
+        2 if request.is_empty() => errors.extend(bare_key::error(object)),
+        _ => {
+            let text = "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set";
+            errors.push(problem(&path, text));
+        }
+    }
     errors
 }
 
@@ -193,19 +204,13 @@ pub(crate) fn validate_user_annotations(owner: &Value, field: &'static str, path
     }
 }
 
-fn validate_request(spec: &Value, path: &Path, errors: &mut ErrorList) {
-    let request = bytes(spec, "stubPKCS10Request");
-    if request.is_empty() {
-        let text = "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set";
-        errors.push(problem(path, text));
-        return;
-    }
+fn validate_request(request: &[u8], path: &Path, errors: &mut ErrorList) {
     let path = path.child("stubPKCS10Request");
     if request.len() > REQUEST_BYTES_MAX {
         errors.push(Error::too_long(&path, REQUEST_BYTES_MAX));
         return;
     }
-    let Ok(request) = parse_request(&request) else {
+    let Ok(request) = parse_request(request) else {
         errors.push(problem(&path, "must be a valid PKCS#10 CSR"));
         return;
     };
@@ -257,7 +262,7 @@ fn validate_status(new: &Value, old: &Value, now: Timestamp) -> ErrorList {
             errors.push(problem(&path, text));
         }
     } else if has_ended(new, &["Issued"]) {
-        issued::validate(status, &old["spec"], now, &mut errors);
+        issued::validate(status, old, now, &mut errors);
     } else if !is_same {
         let text = "status is immutable unless transitioning to \"Issued\", \"Denied\", or \"Failed\"";
         errors.push(problem(&path, text));

@@ -1,5 +1,6 @@
 //! Keys and signatures of certificate signing requests.
 
+use aws_lc_rs::signature::{self, RsaParameters, RsaPssSaltLength, UnparsedPublicKey, VerificationAlgorithm};
 use x509_parser::asn1_rs::{FromDer, Oid};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::oid_registry::{
@@ -24,6 +25,23 @@ pub(crate) fn is_signed(request: &X509CertificationRequest<'_>) -> bool {
             && fits(algorithm.public_key_alg_id().as_ref())
             && algorithm.verify_signature(data, info.raw, signature).is_ok()
     })
+}
+
+/// True if `proof` is a signature of the message with Ed25519, or of its SHA-256 with ECDSA or RSA-PSS. The salt of RSA-PSS must have
+/// the length of the hash or the maximum length, which is Go's default. kube-apiserver accepts any.
+pub(super) fn proves_possession(key: &SubjectPublicKeyInfo<'_>, message: &[u8], proof: &[u8]) -> bool {
+    static LONGEST_SALT: RsaParameters =
+        signature::RSA_PSS_2048_8192_SHA256.with_pss_salt_length(RsaPssSaltLength::Max);
+    let algorithms: [&'static dyn VerificationAlgorithm; 6] = [
+        &signature::ED25519,
+        &signature::ECDSA_P256_SHA256_ASN1,
+        &signature::ECDSA_P384_SHA256_ASN1,
+        &signature::ECDSA_P521_SHA256_ASN1,
+        &signature::RSA_PSS_2048_8192_SHA256,
+        &LONGEST_SALT,
+    ];
+    // Each algorithm rejects keys of other types and curves.
+    algorithms.into_iter().any(|algorithm| UnparsedPublicKey::new(algorithm, key.raw).verify(message, proof).is_ok())
 }
 
 /// True if the content of a DER `AlgorithmIdentifier` begins with this OID.
@@ -61,6 +79,18 @@ pub(super) fn pod_key_problem(key: &SubjectPublicKeyInfo<'_>) -> Option<(String,
 mod tests {
     use super::*;
     use api_machinery::certificates::parse_request;
+
+    #[test]
+    fn proofs_of_possession_of_all_key_types_are_verified() {
+        use base64::Engine;
+        for line in include_str!("proofs.txt").lines().filter(|line| !line.starts_with('#')) {
+            let parts: Vec<&str> = line.split(' ').collect();
+            let [key, proof] = [1, 2].map(|at| base64::engine::general_purpose::STANDARD.decode(parts[at]).unwrap());
+            let key = SubjectPublicKeyInfo::from_der(&key).unwrap().1;
+            assert_eq!(pod_key_problem(&key), None, "{}", parts[0]);
+            assert_eq!([b"1", b"2"].map(|uid| proves_possession(&key, uid, &proof)), [true, false], "{}", parts[0]);
+        }
+    }
 
     #[test]
     fn a_signature_must_have_the_declared_algorithm() {

@@ -1,6 +1,6 @@
 //! Validation of the certificate that a signer has issued for a pod.
 
-use super::{Error, bytes, problem};
+use super::{Error, bare_key, bytes, problem};
 use crate::resources::value::{int, text};
 use api_machinery::certificates::{parse_request, pem};
 use api_machinery::field::{ErrorList, Path};
@@ -18,7 +18,7 @@ const LIFETIME_SECONDS_MIN: i64 = 3600;
 const REFRESH_MARGIN_SECONDS: i64 = 10 * 60;
 
 /// Adds the first error, as kube-apiserver does.
-pub(super) fn validate(status: &Value, spec: &Value, now: Timestamp, errors: &mut ErrorList) {
+pub(super) fn validate(status: &Value, request: &Value, now: Timestamp, errors: &mut ErrorList) {
     let path = Path::of(&["status", "certificateChain"]);
     let chain = text(status, "certificateChain");
     if chain.len() > CHAIN_BYTES_MAX {
@@ -36,9 +36,12 @@ pub(super) fn validate(status: &Value, spec: &Value, now: Timestamp, errors: &mu
     let Ok((_, certificate)) = parse_certificate(&leaf.der) else {
         return invalid("leaf certificate does not parse as valid X.509");
     };
-    let request = bytes(spec, "stubPKCS10Request");
-    let has_key = parse_request(&request)
-        .is_ok_and(|request| request.certification_request_info.subject_pki.raw == certificate.public_key().raw);
+    let (spec, key) = (&request["spec"], certificate.public_key().raw);
+    let stub = bytes(spec, "stubPKCS10Request");
+    let has_key = match parse_request(&stub) {
+        Ok(stub) => stub.certification_request_info.subject_pki.raw == key,
+        Err(_) => bare_key::der(request) == key,
+    };
     if !has_key {
         return invalid("leaf certificate was not issued to the requested public key");
     }

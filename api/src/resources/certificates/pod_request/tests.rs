@@ -66,6 +66,10 @@ fn a_certificate_must_be_for_the_requested_key() {
     assert_eq!(check_status(&old, issued(&key)), [""; 0]);
     let errors = check_status(&old, issued(&key_and_request().0));
     assert!(errors.len() == 1 && errors[0].ends_with("leaf certificate was not issued to the requested public key"));
+    let mut bare = created(&PodCertificateRequest, request(""));
+    bare["spec"]["pkixPublicKey"] = STANDARD.encode(rcgen::PublicKeyData::subject_public_key_info(&key)).into();
+    bare_key::store(&mut bare);
+    assert_eq!([&key, &key_and_request().0].map(|key| check_status(&bare, issued(key)).len()), [0, 1]);
     let mut late = issued(&key);
     late["beginRefreshAt"] = json!("2026-01-02T00:00:00Z");
     assert_eq!(
