@@ -82,6 +82,13 @@ pub(super) fn identify(user: &UserInfo, headers: &mut HeaderMap) -> Option<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filters::request_info::RequestInfo;
+    use crate::outbound::{Client, testing};
+    use crate::registry::Settings;
+    use api_storage::{ContinueKey, Storage};
+    use http_body_util::StreamBody;
+    use serde_json::json;
+    use std::sync::Arc;
 
     #[test]
     fn an_identity_arrives_unchanged_or_not_at_all() {
@@ -92,5 +99,40 @@ mod tests {
         let mut headers = HeaderMap::new();
         identify(&user, &mut headers).unwrap();
         assert_eq!(headers["x-remote-extra-a.io%2fb"], "c");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upgrade_does_not_keep_its_seats_for_an_incomplete_body() {
+        let frames = futures::stream::pending::<Result<http_body::Frame<bytes::Bytes>, std::io::Error>>();
+        let extension = testing::Server::start(|_, _| json!({})).await;
+        let code = post_upgrade(&extension, RequestBody::boxed(StreamBody::new(frames)));
+        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(5), code).await, Ok(429));
+    }
+
+    #[tokio::test]
+    async fn the_body_of_an_upgrade_is_forwarded() {
+        let extension = testing::Server::start(|_, _| json!("too large")).await;
+        let body = RequestBody::boxed(Full::new(bytes::Bytes::from("[1]")));
+        assert_eq!(
+            post_upgrade(&extension, body_limit::buffer(body).await).await,
+            413,
+            "the response of the extension"
+        );
+        assert_eq!(extension.take()[0].body, json!([1]));
+    }
+
+    /// Returns the status code.
+    async fn post_upgrade(extension: &testing::Server, body: RequestBody) -> u16 {
+        let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
+        let registry = Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings);
+        let client = Arc::new(Client::of(&extension.config("/")));
+        let route = Route { group: "g.io".into(), version: "v1".into(), client, is_available: true };
+        let request = ::http::Request::post("/apis/g.io/v1/things/a/console").header("connection", "Upgrade");
+        let (head, ()) = request.header("upgrade", "SPDY/3.1").body(()).unwrap().into_parts();
+        let info = RequestInfo::new(&head.method, &head.uri).unwrap();
+        let cx = RequestContext::new(info, Arc::new(UserInfo::new("jane", ["dev"])));
+        let response = serve(&route, &registry, &cx, &head, body).await;
+        response.map_or_else(|status| status.code, |response| response.status().as_u16())
     }
 }

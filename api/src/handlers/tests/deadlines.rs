@@ -108,3 +108,18 @@ async fn a_late_write_authorizes_no_further_owners() {
     let owned = json!({"metadata": {"name": "m", "ownerReferences": (0..2_000).map(owner).collect::<Value>()}});
     assert_eq!(with_waits_of(10, server.post(&path, &owned)).await.code, 504);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_makes_no_further_checks_of_the_authorizer() {
+    let server = Server::start().await;
+    let expression =
+        "['/a', '/b'].exists(p, authorizer.serviceAccount('default', 'bot').path(p).check('get').allowed())";
+    let spec = json!({"validations": [{"expression": expression}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let object = deployment("d");
+    // Starts the watch caches, so that only the webhook causes waits.
+    server.post(DEPLOYMENTS, &object).await.expect(422);
+    let webhook = crate::outbound::testing::Server::start(|_, _| json!("hang")).await;
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    server.post(&format!("{DEPLOYMENTS}?timeout=1s"), &object).await.expect(504);
+}
