@@ -229,3 +229,17 @@ async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_remov
         until(|| !empty_dir.exists()).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn disk_pressure_removes_the_containers_of_pods_that_have_ended() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c"}]});
+    run_containers(&runtime, "p", &["c"], "exit:0").await;
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let (mut options, mut real) = options(folder.path());
+    // No disk has that much space.
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
+}

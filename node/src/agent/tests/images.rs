@@ -243,3 +243,15 @@ async fn an_interrupted_mount_of_an_image_volume_is_repeated() {
         assert_eq!(runtime.was_called("mount_image"), !is_complete);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_does_not_fail_while_the_image_of_its_container_is_replaced() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["restartPolicy"] = json!("Never");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    run_containers(&runtime, "p", &["c"], "old").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 1)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Failed"));
+}

@@ -113,3 +113,22 @@ async fn a_pending_resize_updates_no_container_after_a_restart_of_the_agent() {
     assert!(!runtime.was_called("update_container_resources"));
     assert!(api.writes().iter().all(|write| write.body["reason"] != "ResizeCompleted"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_that_fails_leaves_the_old_resources_in_the_status() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+    pod["spec"]["containers"][0]["resources"] = cpu("2");
+    let (api, supervisor) = (FakeApi::new([("pods", pod.clone())]), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    let reports = |amount| api.writes().iter().any(|write| write.body["status"]["resources"] == cpu(amount));
+    until(|| reports("2")).await;
+    runtime.inject("update_container_resources", Fault::Fails);
+    pod["spec"]["containers"][0]["resources"] = cpu("1");
+    api.change("pods", pod);
+    until(|| reports("1")).await;
+    let failed = api.writes().into_iter().find(|write| condition(write, "PodResizeInProgress").is_some()).unwrap();
+    let status = &failed.body["status"];
+    assert_eq!((&status["containerStatuses"][0]["resources"], &status["resources"]), (&cpu("2"), &Value::Null));
+}

@@ -1,0 +1,51 @@
+//! Admission of pods beside others.
+
+use super::*;
+
+#[tokio::test]
+async fn admission_does_not_read_the_containers_of_other_pods() {
+    let root = tempfile::tempdir().unwrap();
+    let shared = Arc::new(orphans::tests::shared(root.path(), &FaultyRuntime::new()));
+    let pods = Pods::new(Arc::clone(&shared), None, Supervisor::new());
+    for resource in ["cpu", "ephemeral-storage", "hugepages-2Mi"] {
+        let requesting = |name: &str, amount: &str| -> Arc<Pod> {
+            let mut pod = pod(name);
+            pod["spec"]["containers"][0]["resources"] = json!({"requests": {resource: amount}});
+            Arc::new(serde_json::from_value(pod).unwrap())
+        };
+        shared.roster.add(requesting("old", "2"), Arc::default());
+        shared.roster.replace_pod(requesting("old", "3"));
+        let message = pods.rejection("new", &requesting("new", "1P")).unwrap().message;
+        assert!(message.contains("used: 2"), "{message}");
+    }
+}
+
+/// Starts an agent with the pod `new`, which requests 20 of 32 CPUs, and an older pod. Returns the phase of `new`.
+async fn phase_beside(name: &str, cpu: &str, status: Value) -> Value {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let mut pods = [(name, "2026-01-01T00:00:00Z", cpu, status), ("new", "2026-01-02T00:00:00Z", "20", json!({}))];
+    // The API server lists pods in the order of their names.
+    pods.sort_by_key(|one| one.0);
+    let pods = pods.map(|(name, created, cpu, status)| {
+        let mut pod = pod(name);
+        pod["metadata"]["creationTimestamp"] = json!(created);
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": cpu}});
+        pod["status"] = status;
+        ("pods", pod)
+    });
+    let (api, supervisor) = (FakeApi::new(pods), Supervisor::new());
+    let options = Options { real: None, ..options(folder.path()).0 };
+    start(api.client(), options, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+    let is_new = |write: &&Write| write.path.ends_with("/pods/new/status");
+    api.until(|write| Some(&write.body["status"]["phase"]).filter(|_| is_new(&write)).cloned()).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_pod_takes_no_resources_from_others() {
+    assert_eq!(phase_beside("huge", "100", json!({})).await, "Running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_new_pods_are_admitted_beside_the_running_ones() {
+    assert_eq!(phase_beside("old", "20", json!({"containerStatuses": []})).await, "Failed");
+}

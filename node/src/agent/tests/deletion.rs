@@ -1,0 +1,89 @@
+//! Stopping and removal of deleted pods.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_stop_does_not_interrupt_the_hooks_of_other_containers() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let mut pod = pod_with_hook();
+    delete(&mut pod);
+    run_containers(&runtime, "p", &["hook", "other"], "web").await;
+    runtime.inject("exec_sync", Fault::Takes(Duration::from_secs(30)));
+    runtime.inject("stop_container", Fault::Fails);
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime.clone()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    assert!(time_until_end(&runtime, "hook").await >= Duration::from_secs(30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_stops_all_containers_while_one_of_them_is_being_replaced() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    run_containers(&runtime, "p", &["hook", "other"], "web").await;
+    runtime.inject("exec_sync", Fault::Hangs);
+    let mut pod = pod_with_hook();
+    // Another image than that of the running container, which is therefore replaced.
+    pod["spec"]["containers"][0]["image"] = json!("web:2");
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime.clone()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    api.until(|write| (write.body["reason"] == "Killing").then_some(())).await;
+    delete(&mut pod);
+    api.change("pods", pod);
+    assert!(time_until_end(&runtime, "other").await < Duration::from_secs(60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sandbox_without_a_pod_is_removed_after_a_failed_attempt() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let deleted = SandboxConfig { uid: "deleted".to_owned(), ..SandboxConfig::default() };
+    runtime.inner.run_pod_sandbox(&deleted).await.unwrap();
+    runtime.inject("stop_pod_sandbox", Fault::Fails);
+    let (api, supervisor) = (FakeApi::new([("nodes", node())]), Supervisor::new());
+    let mut changes = runtime.changes();
+    start(api.client(), options(folder.path()).0, Arc::new(runtime.clone()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    let removed = async {
+        while !runtime.inner.list_pod_sandboxes(None).await.unwrap().is_empty() {
+            changes.recv().await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(600), removed).await.expect("the sandbox is removed");
+}
+
+/// The restore of a backup brings deleted pods back with their UIDs.
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_returns_during_its_removal_keeps_its_new_files() {
+    for is_orphan in [false, true] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        let volume = folder.path().join("pods/p/volumes/kubernetes.io~empty-dir/v");
+        std::fs::create_dir_all(&volume).unwrap();
+        run_containers(&runtime, "p", &["c"], "web").await;
+        runtime.inject("remove_pod_sandbox", Fault::Takes(Duration::from_secs(30)));
+        let api = match is_orphan {
+            true => FakeApi::new([("nodes", node())]),
+            false => FakeApi::new([("nodes", node()), ("pods", pod.clone())]),
+        };
+        let (options, supervisor) = (options(folder.path()).0, Supervisor::new());
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        if !is_orphan {
+            until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+            api.remove("pods", pod.clone());
+        }
+        until(|| runtime.was_called("remove_pod_sandbox")).await;
+        api.change("pods", pod);
+        until(|| runtime.was_called("run_pod_sandbox")).await;
+        let file = volume.join("new");
+        std::fs::write(&file, "").unwrap();
+        // The paused clock advances only when no work is left.
+        let removed = tokio::time::timeout(Duration::from_secs(60), until(|| !file.exists())).await;
+        assert!(removed.is_err(), "orphan: {is_orphan}");
+        supervisor.shut_down();
+    }
+}

@@ -1,0 +1,64 @@
+//! Updates and removal of the volumes of pods.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn the_volumes_of_a_running_pod_are_updated_after_a_restart_of_the_agent() {
+    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let items = json!([{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]);
+    pod["spec"]["volumes"] = json!([{"name": "v", "downwardAPI": {"items": items}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| folder.path().join("pods/p/volumes/kubernetes.io~downward-api/v/name").exists()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_volumes_of_a_pod_that_has_ended_are_removed() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let mut pod = pod("p");
+    pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+    pod["status"]["phase"] = json!("Failed");
+    let [volumes, message] =
+        ["volumes/kubernetes.io~empty-dir/v", "containers/c"].map(|name| folder.path().join("pods/p").join(name));
+    for folder in [&volumes, &message] {
+        std::fs::create_dir_all(folder).unwrap();
+        std::fs::write(folder.join("0"), "x").unwrap();
+    }
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| !volumes.exists()).await;
+    assert!(message.join("0").exists(), "the termination message is still part of the pod's status");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "x", "optional": true}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let _node = start_real_node(&api, &runtime).await;
+    api.until(|write| (write.body["status"]["phase"] == "Running").then_some(())).await;
+    api.hang();
+    pod["metadata"]["labels"] = json!({"makes": "an-update-due"});
+    delete(&mut pod);
+    api.change("pods", pod);
+    assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_interrupts_work_in_volumes_that_hangs() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t"}}]}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    api.hang_at("/token");
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.path.ends_with("/token"))).await;
+    delete(&mut pod);
+    api.change("pods", pod);
+    assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
+}
