@@ -5,6 +5,8 @@
 //! binding conditions are not allocated.
 
 mod inventory;
+mod pool;
+mod pools;
 mod request;
 mod reservations;
 mod search;
@@ -24,16 +26,17 @@ use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
 use api_client::devices::{ClaimName, allocation, claims_of_pod, consumers, is_reserved_for};
-use inventory::{Pools, Usage, selects_node};
+use inventory::{Usage, selects_node};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
 use parking_lot::Mutex;
+use pools::Pools;
 use request::Request;
 use reservations::Chosen;
 use search::{Goal, Limits, Solution};
 use selector::Compiler;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Limit of the API for `status.reservedFor`.
 const CONSUMERS_MAX: usize = 256;
@@ -54,7 +57,7 @@ pub struct State {
     requests: Vec<Vec<Request>>,
     compiler: Compiler,
     usage: Usage,
-    pools: OnceLock<Pools>,
+    pools: Pools,
     rules: Vec<Arc<DeviceTaintRule>>,
     limits: Limits,
     /// [`Solution::rank`] by position of the node. Preemption does not change it.
@@ -218,8 +221,7 @@ impl DynamicResources {
             return Err(Rejection::unresolvable(UNAVAILABLE));
         }
         let (index, name) = (self.0.listers.resource_slices.index(), node.metadata.name.as_deref().unwrap_or_default());
-        let slices = [index.on_node(name), index.on_node("")].concat();
-        let all = || state.pools.get_or_init(|| Pools::of(index.list()));
-        search::solve(state, &inventory::of_node(&slices, all, node, &state.usage), name, goal)
+        let pools = state.pools.of_node(index, name, &state.usage);
+        search::solve(state, &inventory::of_node(&pools, node), name, goal)
     }
 }

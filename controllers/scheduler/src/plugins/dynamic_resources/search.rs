@@ -54,7 +54,7 @@ pub(super) struct Solution {
 }
 
 pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal) -> Result<Solution, Rejection> {
-    let counters = inventory.counters.clone();
+    let counters = HashMap::new();
     let mut search =
         Search { state, inventory, counters, candidates: HashMap::new(), chosen: Vec::new(), rank: 0, steps: 0 };
     if !search.satisfy(0)? {
@@ -79,6 +79,7 @@ struct Candidate<'a> {
 struct Search<'a> {
     state: &'a State,
     inventory: &'a Inventory<'a>,
+    /// The remaining amounts of the counters from which the search has drawn.
     counters: HashMap<CounterId<'a>, i128>,
     /// Candidates by position of request and alternative.
     candidates: HashMap<(usize, usize), Rc<[Candidate<'a>]>>,
@@ -225,7 +226,7 @@ impl<'a> Search<'a> {
     fn consume(&mut self, request: &Request, offer: &Offer<'a>, sign: i128) -> bool {
         let mut suffices = true;
         for (counter, amount) in offer.consumption().filter(|_| !request.is_admin) {
-            let left = self.counters.entry(counter).or_default();
+            let left = self.counters.entry(counter).or_insert_with(|| offer.pool.left(counter));
             *left -= sign * amount;
             suffices &= *left >= 0;
         }
