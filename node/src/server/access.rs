@@ -142,6 +142,7 @@ impl Access {
         Err((StatusCode::FORBIDDEN, format!("Forbidden {about}")))
     }
 
+    /// Also `None` if the review fails: the kubelet then responds with 401, too.
     async fn user_of_token(&self, head: &Parts) -> Option<Value> {
         let (scheme, token) = head.headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         if self.restrictions.rejects_tokens || !scheme.eq_ignore_ascii_case("bearer") || token.len() > TOKEN_BYTES_MAX {
@@ -213,6 +214,10 @@ impl Reviews {
             Unavailable
         })?;
         let accepted = review.get("status").filter(|status| status[self.verdict] == true).cloned();
+        // kube-apiserver also reports it in this field if it could not check a token. The kubelet keeps no such result either.
+        if accepted.is_none() && review["status"]["error"].is_string() {
+            return Ok(None);
+        }
         let (now, mut results) = (Instant::now(), self.results.lock());
         if results.len() >= RESULTS_MAX {
             results.retain(|_, known| known.accepted.is_some() && known.expires > now);
@@ -358,5 +363,23 @@ mod tests {
         let hash: String = Sha256::digest(leaf.der()).iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(spec["uid"], "u1");
         assert_eq!(spec["extra"]["authentication.kubernetes.io/credential-id"][0], format!("X509SHA256={hash}"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_token_review_gives_401_and_is_not_kept() {
+        for (code, failure) in [(500, json!({})), (201, json!({"status": {"error": "etcdserver: request timed out"}}))]
+        {
+            let mut first = Some((code, failure));
+            let respond = move |_: Request<kube::client::Body>| {
+                let accepted = json!({"status": {"authenticated": true, "user": {}, "allowed": true}});
+                let (code, body) = first.take().unwrap_or((201, accepted));
+                std::future::ready(Response::builder().status(code).body(body.to_string()))
+            };
+            let access = Access::new(&Client::new(tower::service_fn(respond), "default"), "n", Restrictions::default());
+            let request = Request::get("/pods").header(header::AUTHORIZATION, "Bearer good");
+            let head = request.body(()).unwrap().into_parts().0;
+            assert_eq!(access.check(None, &head).await.unwrap_err().0, StatusCode::UNAUTHORIZED);
+            assert_eq!(access.check(None, &head).await, Ok(()), "{code}");
+        }
     }
 }
