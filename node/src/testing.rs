@@ -6,6 +6,8 @@ pub(crate) mod runtime;
 
 use crate::KubeletConfig;
 use crate::options::{HollowOptions, Options, Real};
+use crate::programs::run;
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -47,6 +49,20 @@ pub(crate) fn kubelet_config(fields: &str) -> Result<KubeletConfig, String> {
 /// True if `RAFTSMAN_E2E_NO_DISKS` is set. Otherwise tests with disks fail without root, loop devices or `mkfs.ext4`.
 pub(crate) fn skips_loop_devices() -> bool {
     std::env::var_os("RAFTSMAN_E2E_NO_DISKS").is_some()
+}
+
+/// Creates a disk with these bytes, followed by zeros. It exists until the returned file is closed. `None` if the test must be skipped.
+pub(crate) async fn loop_device(folder: &Path, start: &[u8]) -> Option<(String, File)> {
+    if skips_loop_devices() {
+        return None;
+    }
+    let image = folder.join("image");
+    std::fs::write(&image, [start, &vec![0; 4 << 20]].concat()).unwrap();
+    let path = run("losetup", &["--find", "--show", image.to_str().unwrap()]).await;
+    let path = path.expect("root and a loop device").trim().to_owned();
+    let open = File::open(&path).unwrap();
+    run("losetup", &["--detach", &path]).await.unwrap();
+    Some((path, open))
 }
 
 /// The names in a folder, sorted.

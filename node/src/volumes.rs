@@ -15,6 +15,7 @@ pub(crate) mod ownership;
 pub mod payload;
 pub mod sub_path;
 pub mod tokens;
+mod turns;
 
 use crate::slots::Slots;
 use crate::tasks::blocking;

@@ -66,8 +66,8 @@ impl Csi {
             self.publish(&driver, &record, publish.clone()).await?;
         }
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
-            let target = self.root.join(record.target());
-            in_volumes(pod, true, move |abandoned| ownership.apply(&target, &abandoned))
+            let (id, target) = (record.unique_name(), self.root.join(record.target()));
+            in_volumes(pod, true, move |abandoned| ownership.apply(&id, &target, &abandoned))
                 .await
                 .map_err(|error| format!("failed to apply fsGroup: {error}"))?;
         }

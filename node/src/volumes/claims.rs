@@ -219,7 +219,7 @@ pub(crate) fn mount(
             (path, None)
         }
     };
-    let bind = |path: &Path| bind(path, target, group, abandoned);
+    let bind = |folder: &Path| bind(&path.to_string_lossy(), folder, target, group, abandoned);
     match file_system.filter(|_| path.metadata().is_ok_and(|found| found.file_type().is_block_device())) {
         // `target` is mounted last, so that an interrupted change of the group is repeated. Names of volumes have no dots.
         Some(file_system) => file_system.while_mounted(path, &target.with_extension("disk"), abandoned, bind),
@@ -229,11 +229,17 @@ pub(crate) fn mount(
     restrict()
 }
 
-fn bind(path: &Path, target: &Path, group: Option<Ownership>, abandoned: &CancellationToken) -> io::Result<()> {
+fn bind(
+    id: &str,
+    path: &Path,
+    target: &Path,
+    group: Option<Ownership>,
+    abandoned: &CancellationToken,
+) -> io::Result<()> {
     // The mount is made from the open file, which cannot be replaced by another one.
     let open = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     if let Some(group) = group {
-        group.apply(path, abandoned)?;
+        group.apply(id, path, abandoned)?;
     }
     fail_if_abandoned(abandoned)?;
     // After a restart of the machine, the empty mount point is still there.

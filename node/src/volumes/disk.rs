@@ -3,25 +3,19 @@
 //! No program is killed: that does not end a wait for a disk, and could leave half a file system. Instead only one thread at a time
 //! works on a disk. If it hangs, other pods get an error.
 
+use super::turns::Turns;
 use super::{fail_if_abandoned, mounts};
 use crate::programs::run_blocking;
-use parking_lot::{Condvar, Mutex};
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const DEFAULT_KIND: &str = "ext4";
 /// Length of the start of a disk that has the signatures of common file systems and partition tables.
 const SIGNATURE_BYTES: u64 = 1 << 20;
-/// Pods do not wait for work on a disk that began longer ago than this. Their workers try again later.
-const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The devices that have a [`Turn`], with its start.
-static TURNS: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-static TURN_ENDED: Condvar = Condvar::new();
+static TURNS: Turns = Turns::new(1);
 
 /// The `fsType` and the mount options of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +42,8 @@ impl FileSystem {
         }
         // All steps get the same device even if a link changes, and no program can take an absolute path for an option.
         let device = device.canonicalize()?.to_string_lossy().into_owned();
-        let turn = Turn::take(&device)?;
+        let busy = || io::Error::other(format!("an earlier attempt to format or mount {device} is still in progress"));
+        let turn = TURNS.take(&device).ok_or_else(busy)?;
         // The programs of an earlier agent can still be running.
         let locked = File::open(&device)?;
         locked.lock()?;
@@ -70,32 +65,6 @@ impl FileSystem {
     }
 }
 
-/// The exclusive right of a thread to work on a device. Unlike a file lock, it needs no access to the device.
-struct Turn<'a>(&'a str);
-
-impl<'a> Turn<'a> {
-    fn take(device: &'a str) -> io::Result<Self> {
-        let mut turns = TURNS.lock();
-        while let Some(start) = turns.get(device) {
-            let Some(left) = WAIT_MAX.checked_sub(start.elapsed()) else {
-                return Err(io::Error::other(format!(
-                    "an earlier attempt to format or mount {device} is still in progress"
-                )));
-            };
-            TURN_ENDED.wait_for(&mut turns, left);
-        }
-        turns.insert(device.to_owned(), Instant::now());
-        Ok(Self(device))
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        TURNS.lock().remove(self.0);
-        TURN_ENDED.notify_all();
-    }
-}
-
 /// Formats a device that has no signature of a file system, a partition table, RAID or encryption.
 fn format_if_empty(device: &str, kind: &str, mut locked: &File) -> io::Result<()> {
     // `wipefs` also lists nothing if it fails to read the disk.
@@ -109,4 +78,27 @@ fn format_if_empty(device: &str, kind: &str, mut locked: &File) -> io::Result<()
         run_blocking(&format!("mkfs.{kind}"), arguments, locked)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn another_pod_can_mount_a_disk_during_the_change_of_its_group() {
+        let root = tempfile::tempdir().unwrap();
+        let Some((device, _open)) = crate::testing::loop_device(root.path(), &[]).await else { return };
+        let file_system = FileSystem { may_format: true, ..FileSystem::default() };
+        let mount = |name: &str, work: &dyn Fn(&Path) -> io::Result<()>| {
+            file_system.while_mounted(Path::new(&device), &root.path().join(name), &CancellationToken::new(), work)
+        };
+        let other_pod = |_: &Path| {
+            // Fails where the second mount would hang. The lock is shared, because udev can hold one too.
+            let probe = File::open(&device)?;
+            probe.try_lock_shared()?;
+            probe.unlock()?;
+            mount("second", &|_| Ok(()))
+        };
+        mount("first", &other_pod).unwrap();
+    }
 }

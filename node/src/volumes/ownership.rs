@@ -1,5 +1,6 @@
 //! Gives the files of a persistent volume to the `fsGroup` of a pod.
 
+use super::turns::Turns;
 use crate::files::{by_descriptor, tree};
 use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{FileType, Mode, OFlags, Stat, fstat, open, openat};
@@ -20,6 +21,10 @@ const CHANGE_MAX: Duration = Duration::from_secs(30 * 60);
 /// Deeper files are not changed; the kubelet cannot reach them either (`PATH_MAX`). Another pod can make the descent endless by
 /// moving visited folders to the bottom, and each level takes memory.
 const DEPTH_MAX: usize = 2048;
+/// Concurrent changes of one volume. If it hangs, its pods must not take all threads of their namespace.
+const THREADS_MAX: usize = 4;
+
+static TURNS: Turns = Turns::new(THREADS_MAX);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ownership {
@@ -36,8 +41,10 @@ impl Ownership {
     }
 
     /// Changes all files, and the top folder last, so that an interrupted change is repeated. As in the kubelet, a file that
-    /// cannot be changed does not keep the pod from starting.
-    pub(crate) fn apply(self, volume: &Path, abandoned: &CancellationToken) -> io::Result<()> {
+    /// cannot be changed does not keep the pod from starting. `id` names the volume, and is the same for all of its pods.
+    pub(crate) fn apply(self, id: &str, volume: &Path, abandoned: &CancellationToken) -> io::Result<()> {
+        let busy = || io::Error::other("earlier changes of the volume to an fsGroup are still in progress");
+        let _turn = TURNS.take(id).ok_or_else(busy)?;
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let top = open(volume, flags, Mode::empty())?;
         if self.trusts_root && self.new_mode(&fstat(&top)?).is_none() {
@@ -91,7 +98,7 @@ mod tests {
                 fs::File::create(file).unwrap().set_permissions(Permissions::from_mode(0o600)).unwrap();
             }
             let ownership = Ownership { group: inner.metadata().unwrap().gid(), trusts_root };
-            ownership.apply(&volume, &CancellationToken::new()).unwrap();
+            ownership.apply("v", &volume, &CancellationToken::new()).unwrap();
             [&volume, &inner, &outside].map(|path| path.metadata().unwrap().mode() & FOLDER_MODE)
         };
         assert_eq!(modes_after(true), [0o2770, 0o660, 0o600]);
@@ -112,9 +119,23 @@ mod tests {
         let deep = nest(&open(root.path(), flags, Mode::empty()).unwrap(), 2048);
         let too_deep = nest(&deep, 1);
         let ownership = Ownership { group: root.path().metadata().unwrap().gid(), trusts_root: false };
-        ownership.apply(root.path(), &CancellationToken::new()).unwrap();
+        ownership.apply("deep", root.path(), &CancellationToken::new()).unwrap();
         let modes = [deep, too_deep].map(|folder| fstat(folder).unwrap().st_mode & 0o777);
         tree::remove(root.path()).unwrap();
         assert_eq!(modes, [0o770, 0o700]);
+    }
+
+    #[test]
+    fn a_volume_that_hangs_keeps_a_limited_number_of_threads() {
+        let folder = tempfile::tempdir().unwrap();
+        let ownership = Ownership { group: folder.path().metadata().unwrap().gid(), trusts_root: false };
+        let apply = |id| ownership.apply(id, folder.path(), &CancellationToken::new());
+        let mut hanging: Vec<_> = (0..THREADS_MAX).map(|_| TURNS.take("hangs").unwrap()).collect();
+        assert!(apply("hangs").unwrap_err().to_string().ends_with("still in progress"));
+        apply("other").unwrap();
+        hanging.pop();
+        for _ in 0..2 {
+            apply("hangs").unwrap();
+        }
     }
 }

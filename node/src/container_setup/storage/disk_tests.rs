@@ -1,7 +1,6 @@
 //! Tests of local volumes whose path is a block device.
 
 use super::*;
-use crate::programs::run;
 use crate::testing::{self, api::FakeApi};
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde_json::{Value, json};
@@ -89,17 +88,8 @@ struct Disk {
 impl Disk {
     /// A disk with these bytes, followed by zeros. `None` if the test must be skipped.
     async fn new(start: &[u8]) -> Option<Self> {
-        if testing::skips_loop_devices() {
-            return None;
-        }
         let root = tempfile::tempdir().unwrap();
-        let image = root.path().join("image");
-        fs::write(&image, [start, &vec![0; 4 << 20]].concat()).unwrap();
-        let path = run("losetup", &["--find", "--show", image.to_str().unwrap()]).await;
-        let path = path.expect("root and a loop device").trim().to_owned();
-        // The kernel detaches the device when it is closed.
-        let open = fs::File::open(&path).unwrap();
-        run("losetup", &["--detach", &path]).await.unwrap();
+        let (path, open) = testing::loop_device(root.path(), start).await?;
         Some(Self { root, path, _open: open })
     }
 
