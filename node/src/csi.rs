@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! set up:     write the record, report volumesInUse, wait for the attachment, stage, publish, expand
-//! tear down:  unpublish, unstage unless another pod has a record of the volume, remove the record
+//! tear down:  unpublish, remove the record; the last record of a staged volume moves to its staging folder instead
+//! afterwards: unstage, remove that record, remove the volume from volumesInUse
 //! ```
 //!
-//! The only state is the records in the folders of pods, their `unpublished` markers, and the staging folders. Each record and folder
+//! The only state is the records, their `unpublished` markers, and the staging folders. Each record and folder
 //! exists before the first call and until after the last, and all calls are idempotent, so the agent may crash at any step.
 //!
 //! A step is undone only if it may have had an effect. A driver that rejects a volume also rejects its release, and the pod could then
@@ -19,11 +20,13 @@ mod registration;
 mod set_up;
 #[cfg(test)]
 mod tests;
+mod unstage;
 mod volume;
 
+use crate::hardware::Hardware;
 use crate::locks::Locks;
 use crate::tasks::blocking;
-use driver::{Ability, Driver};
+use driver::Driver;
 use kube::Client;
 use messages::Release;
 use parking_lot::Mutex;
@@ -48,23 +51,34 @@ pub(crate) struct Csi {
     /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes. An entry changes only
     /// under the lock of its volume.
     in_use: watch::Sender<BTreeSet<String>>,
+    /// The records in staging folders, by unique name. An entry changes only under the lock of its volume.
+    to_unstage: watch::Sender<BTreeMap<String, Record>>,
 }
 
 impl Csi {
     pub(crate) fn new(client: Client, root: PathBuf, node_name: String) -> Self {
-        let records = Record::of_node(&root).into_iter().filter_map(|record| {
-            record.inspect_err(|error| tracing::warn!(%error, "failed to list some CSI volumes in use")).ok()
+        let [of_pods, staged] = [Record::of_node(&root), Record::of_staging(&root)].map(|records| {
+            records.into_iter().filter_map(|record| {
+                record.inspect_err(|error| tracing::warn!(%error, "failed to list some CSI volumes in use")).ok()
+            })
         });
-        let attached = records.filter(|record| record.is_attached);
+        let staged: BTreeMap<_, _> = staged.map(|record| (record.unique_name(), record)).collect();
+        let attached = of_pods.chain(staged.values().cloned()).filter(|record| record.is_attached);
         let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
-        Self { client, root, node_name, drivers: Mutex::default(), locks: Locks::default(), in_use }
+        let to_unstage = watch::Sender::new(staged);
+        Self { client, root, node_name, drivers: Mutex::default(), locks: Locks::default(), in_use, to_unstage }
+    }
+
+    /// Does the work that belongs to no pod, until the future is dropped.
+    pub(crate) async fn run(&self, hardware: &Hardware) {
+        tokio::join!(self.register_plugins(hardware), self.unstage_volumes());
     }
 
     pub(crate) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
         self.in_use.subscribe()
     }
 
-    /// Releases all volumes of a pod.
+    /// Releases all volumes of a pod. They are unstaged later.
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
         let (root, uid) = (self.root.clone(), uid.to_owned());
         let mut records: Vec<Record> =
@@ -85,15 +99,17 @@ impl Csi {
         if !record.is_unpublished(&self.root) {
             self.undo("NodeUnpublishVolume", record, &record.target()).await?;
         }
-        let is_staged = record.may_be_staged(&self.root) && self.driver(&record.driver)?.can(Ability::Stage);
+        let is_staged = record.may_be_staged(&self.root);
         let is_reported = self.in_use.borrow().contains(&name);
         // A pod can have thousands of inline volumes, or name one claim as often. Neither causes a scan for each record.
         let is_unused = is_last
             && (is_staged || is_reported)
             && self.records_of_volume(record).await?.iter().all(|other| other == record);
         if is_unused && is_staged {
-            self.undo("NodeUnstageVolume", record, &record.staging()).await?;
-            record.remove_staging(&self.root);
+            let Err(error) = self.unstage_later(record) else { return Ok(()) };
+            // The folders can be on different file systems.
+            tracing::debug!(volume = name, %error, "failed to move the record of a CSI volume; its pod waits until it is unstaged");
+            self.unstage(record).await?;
         }
         record.remove(&self.root).map_err(shown)?;
         if is_unused {

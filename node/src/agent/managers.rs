@@ -54,7 +54,7 @@ async fn settle_pulls(shared: Arc<Shared>) {
     setup.pulled.keep_settling(shared.runtime.as_ref()).await;
 }
 
-/// Registers CSI drivers, and passes the volumes in use to the heartbeat.
+/// Registers CSI drivers, unstages their volumes, and passes the volumes in use to the heartbeat.
 async fn csi(shared: Arc<Shared>) {
     let Some(setup) = &shared.setup else { return };
     let mut in_use = setup.csi.in_use();
@@ -65,7 +65,7 @@ async fn csi(shared: Arc<Shared>) {
             shared.state.send_modify(|state| state.volumes_in_use = Some(names));
         }
     };
-    tokio::join!(report, setup.csi.register_plugins(&setup.hardware));
+    tokio::join!(report, setup.csi.run(&setup.hardware));
 }
 
 async fn hardware(shared: Arc<Shared>) {

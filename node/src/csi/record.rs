@@ -13,8 +13,9 @@ const FILE: &str = "vol_data.json";
 /// An empty file beside the record. It exists while no call of `NodePublishVolume` can have had an effect.
 const UNPUBLISHED: &str = "unpublished";
 const TARGET: &str = "mount";
+const STAGING: &str = "plugins/kubernetes.io/csi";
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(rename = "podUID")]
     pub(super) pod_uid: String,
@@ -45,8 +46,20 @@ impl Record {
     }
 
     pub(super) fn of_pod(root: &Path, uid: &str) -> Vec<io::Result<Self>> {
-        let folder = volume_folder(root, uid, KIND, "");
+        Self::below(&volume_folder(root, uid, KIND, ""))
+    }
+
+    /// As [`Self::of_node`], for the records in staging folders.
+    pub(super) fn of_staging(root: &Path) -> Vec<io::Result<Self>> {
+        let folder = root.join(STAGING);
         match names(&folder) {
+            Ok(drivers) => drivers.iter().flat_map(|driver| Self::below(&folder.join(driver))).collect(),
+            Err(error) => vec![Err(error)],
+        }
+    }
+
+    fn below(folder: &Path) -> Vec<io::Result<Self>> {
+        match names(folder) {
             Ok(volumes) => {
                 volumes.iter().filter_map(|name| Self::read(&folder.join(name).join(FILE)).transpose()).collect()
             }
@@ -96,6 +109,15 @@ impl Record {
         root.join(self.staging()).parent().is_some_and(Path::exists)
     }
 
+    /// Moves the record out of the folder of its pod. This is atomic, so a crash cannot lose the record.
+    pub(super) fn move_to_staging(&self, root: &Path) -> io::Result<()> {
+        fs::rename(root.join(self.folder()).join(FILE), root.join(self.staging()).with_file_name(FILE))
+    }
+
+    pub(super) fn remove_from_staging(&self, root: &Path) -> io::Result<()> {
+        if_present(fs::remove_file(root.join(self.staging()).with_file_name(FILE))).map(drop)
+    }
+
     /// Removes only empty folders: files in them could be those of the volume.
     pub(super) fn remove_staging(&self, root: &Path) {
         root.join(self.staging()).ancestors().take(2).for_each(|folder| drop(fs::remove_dir(folder)));
@@ -121,7 +143,7 @@ impl Record {
 
     /// The path at which the volume is staged for all of its pods, relative to the agent's folder.
     pub(super) fn staging(&self) -> PathBuf {
-        Path::new("plugins/kubernetes.io/csi").join(&self.driver).join(hash(&[&self.handle])).join("globalmount")
+        Path::new(STAGING).join(&self.driver).join(hash(&[&self.handle])).join("globalmount")
     }
 
     fn folder(&self) -> PathBuf {

@@ -45,7 +45,7 @@ enum Plugin {
 
 impl Csi {
     /// Follows the plugins of the node until the future is dropped.
-    pub(crate) async fn register_plugins(&self, hardware: &Hardware) {
+    pub(super) async fn register_plugins(&self, hardware: &Hardware) {
         if let Err(error) = PLUGIN_FOLDERS.iter().try_for_each(|name| fs::create_dir_all(self.root.join(name))) {
             tracing::warn!(%error, "failed to create the folders for CSI drivers");
         }

@@ -1,5 +1,8 @@
 //! Tests with a driver that records its calls, on a real socket.
 
+mod unstage;
+
+use super::driver::Ability;
 use super::messages::*;
 use super::*;
 use crate::testing::api::FakeApi;
@@ -8,6 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use prost::Message;
 use serde_json::{Value, from_value, json};
 use std::fs;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -18,6 +22,7 @@ type Calls = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 type Failures = Arc<Mutex<BTreeMap<&'static str, Code>>>;
 
 const IN_USE: &str = "kubernetes.io/csi/disks^h";
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 async fn serve(State((calls, failures)): State<(Calls, Failures)>, request: Request) -> axum::response::Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
@@ -89,17 +94,29 @@ impl Node {
         let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
         let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
         tasks.spawn(async { axum::serve(listener, router).await.unwrap() });
-        let hardware = crate::hardware::Hardware::new(&api.client(), &crate::testing::options(root).1, "n1");
-        tasks.spawn(async move { registry.register_plugins(&hardware).await });
+        let hardware = Hardware::new(&api.client(), &crate::testing::options(root).1, "n1");
+        tasks.spawn(async move { registry.run(&hardware).await });
         let drivers = api.until(|write| write.body["spec"].get("drivers").cloned()).await;
         assert_eq!(
             drivers,
             json!([{"name": "disks", "nodeID": "id", "topologyKeys": ["zone"], "allocatable": {"count": 3}}])
         );
         let node = Self { csi, api, calls, failures, _tasks: tasks };
-        assert!(node.last::<RegistrationStatus>().plugin_registered);
-        node.take_calls();
+        // Calls of the background work can follow those of the registration.
+        let end = node.calls.lock().iter().position(|call| call.0 == "NotifyRegistrationStatus").unwrap();
+        let (_, status) = node.calls.lock().drain(..=end).next_back().unwrap();
+        assert!(RegistrationStatus::decode(&*status).unwrap().plugin_registered);
         node
+    }
+
+    async fn release(&self, uid: &str) {
+        self.csi.tear_down(uid).await.unwrap();
+        self.until_unstaged().await;
+    }
+
+    async fn until_unstaged(&self) {
+        let mut waiting = self.csi.to_unstage.subscribe();
+        tokio::time::timeout(WAIT_MAX, waiting.wait_for(BTreeMap::is_empty)).await.unwrap().unwrap();
     }
 
     fn last<M: Message + Default>(&self) -> M {
@@ -140,10 +157,10 @@ async fn a_volume_is_unstaged_with_its_last_pod_also_after_a_restart_of_the_agen
     drop(node);
 
     let node = Node::start(root.path(), json!({})).await;
-    node.csi.tear_down("a").await.unwrap();
+    node.release("a").await;
     assert_eq!(node.take_calls(), ["NodeUnpublishVolume"]);
     assert!(node.csi.in_use().borrow().contains(IN_USE));
-    node.csi.tear_down("b").await.unwrap();
+    node.release("b").await;
     assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
     assert!(node.csi.in_use().borrow().is_empty());
 }
@@ -162,7 +179,7 @@ async fn an_inline_volume_needs_the_consent_of_the_driver_and_cannot_forge_its_p
     node.csi.set_up(&pod, "v", &volume, false).await.unwrap();
     let publish: Publish = node.last();
     assert_eq!((&*publish.volume_context[key], &*publish.secrets["key"]), ("a", "x"));
-    node.csi.tear_down("a").await.unwrap();
+    node.release("a").await;
     assert_eq!(node.take_calls(), ["NodePublishVolume", "NodeUnpublishVolume"]);
 }
 
@@ -191,7 +208,7 @@ async fn the_records_of_other_pods_are_read_only_for_the_last_release_of_a_persi
 
     let inline = Volume::inline(&pod("a"), "v", &from_value(json!({"driver": "disks"})).unwrap());
     node.csi.set_up(&pod("a"), "v", &inline, false).await.unwrap();
-    node.csi.tear_down("a").await.unwrap();
+    node.release("a").await;
 
     for name in ["u", "v", "w"] {
         node.csi.set_up(&pod("b"), name, &persistent(Value::Null), false).await.unwrap();
@@ -202,7 +219,7 @@ async fn the_records_of_other_pods_are_read_only_for_the_last_release_of_a_persi
     assert!(node.csi.in_use().borrow().contains(IN_USE));
 
     fs::remove_dir_all(damaged).unwrap();
-    node.csi.tear_down("b").await.unwrap();
+    node.release("b").await;
     assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
     assert!(node.csi.in_use().borrow().is_empty());
 }
@@ -236,9 +253,9 @@ async fn a_damaged_record_does_not_hide_the_other_volumes_in_use() {
 async fn a_missing_csi_node_is_created_again() {
     let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([("nodes", json!({"metadata": {"name": "n1"}}))]));
     let csi = Csi::new(api.client(), root.path().to_owned(), "n1".into());
-    let hardware = crate::hardware::Hardware::new(&api.client(), &crate::testing::options(root.path()).1, "n1");
+    let hardware = Hardware::new(&api.client(), &crate::testing::options(root.path()).1, "n1");
     // The fake server forgets each write. The paused clock advances only when no work is left.
-    let limit = std::time::Duration::from_secs(6 * 60);
+    let limit = Duration::from_secs(6 * 60);
     assert!(tokio::time::timeout(limit, csi.register_plugins(&hardware)).await.is_err());
     assert_eq!(api.writes().iter().filter(|write| write.path.ends_with("/csinodes")).count(), 2);
 }
@@ -267,7 +284,7 @@ async fn only_calls_that_may_have_had_an_effect_are_undone() {
         set_up().await.unwrap_err();
         node.failures.lock().clear();
         node.take_calls();
-        node.csi.tear_down("a").await.unwrap();
+        node.release("a").await;
         assert_eq!(node.take_calls().join(" "), undone, "{method} {code:?}");
         assert!(node.csi.in_use().borrow().is_empty());
     }

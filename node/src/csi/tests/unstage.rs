@@ -1,0 +1,70 @@
+//! Volumes that are still staged when their last pod is gone.
+
+use super::*;
+
+/// A node whose only pod is gone, and whose driver has rejected `NodeUnstageVolume`.
+async fn after_rejection(root: &Path) -> Node {
+    let node = Node::start(root, json!({})).await;
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+    node.failures.lock().insert("NodeUnstageVolume", Code::Internal);
+    node.csi.tear_down("a").await.unwrap();
+    fs::remove_dir_all(root.join("pods/a")).unwrap();
+    let rejected = async {
+        while !node.take_calls().iter().any(|method| method == "NodeUnstageVolume") {
+            tokio::task::yield_now().await;
+        }
+        drop(node.csi.locks.lock(IN_USE.to_owned()).await);
+    };
+    tokio::time::timeout(WAIT_MAX, rejected).await.unwrap();
+    assert!(node.csi.in_use().borrow().contains(IN_USE));
+    node
+}
+
+fn assert_released(node: &Node) {
+    assert_eq!(node.take_calls().last().unwrap(), "NodeUnstageVolume");
+    assert!(node.csi.in_use().borrow().is_empty());
+    assert!(crate::testing::file_names(&node.csi.root.join("plugins/kubernetes.io/csi/disks")).is_empty());
+}
+
+#[tokio::test]
+async fn a_pod_does_not_wait_until_its_volume_is_unstaged() {
+    let root = tempfile::tempdir().unwrap();
+    let node = after_rejection(root.path()).await;
+    node.failures.lock().clear();
+    node.until_unstaged().await;
+    assert_released(&node);
+}
+
+#[tokio::test]
+async fn a_new_agent_reports_and_unstages_a_volume_without_a_pod() {
+    let root = tempfile::tempdir().unwrap();
+    let client = after_rejection(root.path()).await.api.client();
+    assert!(Csi::new(client, root.path().to_owned(), "n1".into()).in_use().borrow().contains(IN_USE));
+    let node = Node::start(root.path(), json!({})).await;
+    node.until_unstaged().await;
+    assert_released(&node);
+}
+
+#[tokio::test]
+async fn a_retry_does_not_unstage_the_volume_of_a_new_pod() {
+    let root = tempfile::tempdir().unwrap();
+    let node = after_rejection(root.path()).await;
+    node.csi.set_up(&pod("b"), "v", &persistent(Value::Null), false).await.unwrap();
+    node.failures.lock().clear();
+    node.until_unstaged().await;
+    assert!(node.take_calls().join(" ").ends_with("NodeStageVolume NodePublishVolume"));
+    assert!(node.csi.in_use().borrow().contains(IN_USE));
+    node.release("b").await;
+    assert_released(&node);
+}
+
+#[tokio::test]
+async fn a_volume_is_unstaged_if_the_pods_are_on_another_file_system() {
+    let root = tempfile::tempdir().unwrap();
+    let pods = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    std::os::unix::fs::symlink(pods.path(), root.path().join("pods")).unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+    node.release("a").await;
+    assert_released(&node);
+}
