@@ -14,6 +14,7 @@
 
 mod driver;
 mod expansion;
+mod limits;
 pub(crate) mod messages;
 mod record;
 mod registration;
@@ -29,7 +30,6 @@ use crate::tasks::blocking;
 use driver::Driver;
 use kube::Client;
 use messages::Release;
-use parking_lot::Mutex;
 use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ pub(crate) struct Csi {
     root: PathBuf,
     node_name: String,
     /// By name.
-    drivers: Mutex<BTreeMap<String, Arc<Driver>>>,
+    drivers: watch::Sender<BTreeMap<String, Arc<Driver>>>,
     /// By unique name. CSI allows only one operation at a time for a volume.
     locks: Locks,
     /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes. An entry changes only
@@ -66,12 +66,12 @@ impl Csi {
         let attached = of_pods.chain(staged.values().cloned()).filter(|record| record.is_attached);
         let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
         let to_unstage = watch::Sender::new(staged);
-        Self { client, root, node_name, drivers: Mutex::default(), locks: Locks::default(), in_use, to_unstage }
+        Self { client, root, node_name, drivers: watch::Sender::default(), locks: Locks::default(), in_use, to_unstage }
     }
 
     /// Does the work that belongs to no pod, until the future is dropped.
     pub(crate) async fn run(&self, hardware: &Hardware) {
-        tokio::join!(self.register_plugins(hardware), self.unstage_volumes());
+        tokio::join!(self.register_plugins(hardware), self.unstage_volumes(), self.update_limits());
     }
 
     pub(crate) fn in_use(&self) -> watch::Receiver<BTreeSet<String>> {
@@ -131,7 +131,7 @@ impl Csi {
     }
 
     fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
-        let driver = self.drivers.lock().get(name).cloned();
+        let driver = self.drivers.borrow().get(name).cloned();
         driver.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 

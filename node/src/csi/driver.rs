@@ -3,6 +3,7 @@
 use super::messages::{Capabilities, NodeInfo};
 use crate::rpc::{CALL_MAX, Failure, call_with_code};
 use crate::volumes::{KUBELET_ROOT, on_node};
+use parking_lot::Mutex;
 use prost::Message;
 use std::path::{Path, PathBuf};
 
@@ -22,6 +23,8 @@ pub(super) struct Driver {
     root: PathBuf,
     capabilities: Capabilities,
     pub(super) node: NodeInfo,
+    /// Replaces the limit of volumes in `node`.
+    updated_limit: Mutex<Option<i64>>,
 }
 
 impl Driver {
@@ -33,6 +36,21 @@ impl Driver {
         driver.node = driver.call("NodeGetInfo", ()).await?;
         driver.capabilities = driver.call("NodeGetCapabilities", ()).await?;
         if driver.node.node_id.is_empty() { Err("NodeGetInfo: the node ID is empty".to_owned()) } else { Ok(driver) }
+    }
+
+    /// The maximum number of volumes on this node; 0 for no limit.
+    pub(super) fn limit(&self) -> i64 {
+        self.updated_limit.lock().unwrap_or(self.node.max_volumes_per_node)
+    }
+
+    pub(super) fn has_updated_limit(&self) -> bool {
+        self.updated_limit.lock().is_some()
+    }
+
+    pub(super) async fn update_limit(&self) -> Result<(), String> {
+        let node: NodeInfo = self.call("NodeGetInfo", ()).await?;
+        *self.updated_limit.lock() = Some(node.max_volumes_per_node);
+        Ok(())
     }
 
     pub(super) fn can(&self, ability: Ability) -> bool {

@@ -50,9 +50,12 @@ impl Csi {
             tracing::warn!(%error, "failed to create the folders for CSI drivers");
         }
         let (mut plugins, mut announced_at, mut last_error) = (BTreeMap::new(), None::<Instant>, None);
+        let mut last_limits = Vec::new();
         loop {
-            if self.scan(&mut plugins, hardware).await || announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCE_PERIOD)
-            {
+            let has_changed = self.scan(&mut plugins, hardware).await;
+            let limits: Vec<i64> = self.drivers.borrow().values().map(|driver| driver.limit()).collect();
+            if has_changed || limits != last_limits || announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCE_PERIOD) {
+                last_limits = limits;
                 let announced = self.announce().await;
                 announced_at = (announced == Ok(true)).then(Instant::now);
                 if announced.as_ref().err() != last_error.as_ref() {
@@ -87,7 +90,7 @@ impl Csi {
             Plugin::Registered(name, driver) => Some((name.clone(), Arc::clone(driver))),
             Plugin::Other { .. } | Plugin::Failed { .. } => None,
         });
-        *self.drivers.lock() = drivers.collect();
+        self.drivers.send_replace(drivers.collect());
         has_changed
     }
 
@@ -118,7 +121,7 @@ impl Csi {
     /// Writes the registered drivers to the API server. Returns false if another call is needed.
     async fn announce(&self) -> Result<bool, String> {
         let (nodes, lists) = (Api::<Node>::all(self.client.clone()), Api::<CSINode>::all(self.client.clone()));
-        let (name, drivers) = (self.node_name.as_str(), self.drivers.lock().clone());
+        let (name, drivers) = (self.node_name.as_str(), self.drivers.borrow().clone());
         let Some(node) = request("get the node", nodes.get_opt(name)).await? else { return Ok(false) };
         let ids: Map = drivers.iter().map(|(name, driver)| (name.clone(), driver.node.node_id.clone())).collect();
         let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
@@ -127,8 +130,10 @@ impl Csi {
         request("label the node for its CSI drivers", nodes.patch(name, &PatchParams::default(), &patch)).await?;
 
         let mut list = request("get the CSINode", lists.get_opt(name)).await?.unwrap_or_default();
-        // An entry cannot change. It is removed now, and added by the next call.
-        let is_allowed = |new: &CSINodeDriver| list.spec.drivers.iter().all(|old| old.name != new.name || old == new);
+        // An entry that cannot be changed is removed now, and added by the next call.
+        let is_allowed = |new: &CSINodeDriver| {
+            list.spec.drivers.iter().all(|old| old.name != new.name || can_replace(old, new, &drivers[&new.name]))
+        };
         list.spec.drivers = drivers.iter().map(|(name, driver)| entry(name, driver)).filter(is_allowed).collect();
         list.metadata.owner_references = Some(Vec::from_iter(node.owner_ref(&())));
         match list.metadata.name.replace(name.to_owned()) {
@@ -152,13 +157,20 @@ fn topology(driver: &Driver) -> Map {
 }
 
 fn entry(name: &str, driver: &Driver) -> CSINodeDriver {
-    let limit = driver.node.max_volumes_per_node;
+    let limit = driver.limit();
     CSINodeDriver {
         name: name.to_owned(),
         node_id: driver.node.node_id.clone(),
         topology_keys: Some(Vec::from_iter(topology(driver).into_keys())).filter(|keys| !keys.is_empty()),
         allocatable: (limit > 0).then(|| VolumeNodeResources { count: Some(limit.try_into().unwrap_or(i32::MAX)) }),
     }
+}
+
+/// Only the limit of an entry can change, and only in an API server that has `nodeAllocatableUpdatePeriodSeconds`.
+fn can_replace(old: &CSINodeDriver, new: &CSINodeDriver, driver: &Driver) -> bool {
+    old.node_id == new.node_id
+        && old.topology_keys == new.topology_keys
+        && (old.allocatable == new.allocatable || driver.has_updated_limit())
 }
 
 fn sockets(folder: &Path) -> Vec<Socket> {

@@ -8,6 +8,7 @@ use super::*;
 use crate::testing::api::FakeApi;
 use axum::extract::{Request, State};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{Value, from_value, json};
 use std::fs;
@@ -21,10 +22,16 @@ type Calls = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 /// The methods that fail. With `Code::Ok`, the response breaks off as in a crash of the driver.
 type Failures = Arc<Mutex<BTreeMap<&'static str, Code>>>;
 
+/// The driver's limit of volumes.
+type Limit = Arc<Mutex<i64>>;
+
 const IN_USE: &str = "kubernetes.io/csi/disks^h";
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-async fn serve(State((calls, failures)): State<(Calls, Failures)>, request: Request) -> axum::response::Response {
+async fn serve(
+    State((calls, failures, limit)): State<(Calls, Failures, Limit)>,
+    request: Request,
+) -> axum::response::Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     let message = match method.as_str() {
@@ -40,7 +47,7 @@ async fn serve(State((calls, failures)): State<(Calls, Failures)>, request: Requ
         }
         "NodeGetInfo" => {
             let accessible_topology = Some(Topology { segments: [("zone".into(), "z".into())].into() });
-            NodeInfo { node_id: "id".into(), max_volumes_per_node: 3, accessible_topology }.encode_to_vec()
+            NodeInfo { node_id: "id".into(), max_volumes_per_node: *limit.lock(), accessible_topology }.encode_to_vec()
         }
         "NodeGetCapabilities" => {
             let capabilities =
@@ -70,6 +77,7 @@ struct Node {
     api: FakeApi,
     calls: Calls,
     failures: Failures,
+    limit: Limit,
     _tasks: JoinSet<()>,
 }
 
@@ -81,6 +89,7 @@ impl Node {
         let attached = json!({"attached": true, "attachmentMetadata": {"lun": "4"}});
         let api = FakeApi::new([
             ("nodes", json!({"metadata": {"name": "n1"}, "status": status})),
+            ("csinodes", json!({"metadata": {"name": "n1"}, "spec": {"drivers": entries(3)}})),
             ("csidrivers", json!({"metadata": {"name": "disks"}, "spec": rules})),
             ("volumeattachments", json!({"metadata": {"name": attachment}, "status": attached})),
             ("secrets", json!({"metadata": {"name": "s"}, "data": {"key": "eA=="}})),
@@ -89,19 +98,20 @@ impl Node {
         crate::files::tree::remove(&socket).unwrap();
         fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let (listener, calls) = (tokio::net::UnixListener::bind(socket).unwrap(), Calls::default());
-        let failures = Failures::default();
-        let router = axum::Router::new().fallback(serve).with_state((Arc::clone(&calls), Arc::clone(&failures)));
+        let (failures, limit) = (Failures::default(), Limit::new(Mutex::new(3)));
+        let router = axum::Router::new().fallback(serve).with_state((
+            Arc::clone(&calls),
+            Arc::clone(&failures),
+            Arc::clone(&limit),
+        ));
         let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
         let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
         tasks.spawn(async { axum::serve(listener, router).await.unwrap() });
         let hardware = Hardware::new(&api.client(), &crate::testing::options(root).1, "n1");
         tasks.spawn(async move { registry.run(&hardware).await });
         let drivers = api.until(|write| write.body["spec"].get("drivers").cloned()).await;
-        assert_eq!(
-            drivers,
-            json!([{"name": "disks", "nodeID": "id", "topologyKeys": ["zone"], "allocatable": {"count": 3}}])
-        );
-        let node = Self { csi, api, calls, failures, _tasks: tasks };
+        assert_eq!(drivers, entries(3));
+        let node = Self { csi, api, calls, failures, limit, _tasks: tasks };
         // Calls of the background work can follow those of the registration.
         let end = node.calls.lock().iter().position(|call| call.0 == "NotifyRegistrationStatus").unwrap();
         let (_, status) = node.calls.lock().drain(..=end).next_back().unwrap();
@@ -126,6 +136,11 @@ impl Node {
     fn take_calls(&self) -> Vec<String> {
         self.calls.lock().drain(..).map(|call| call.0).collect()
     }
+}
+
+/// The drivers of the CSINode.
+fn entries(limit: i64) -> Value {
+    json!([{"name": "disks", "nodeID": "id", "topologyKeys": ["zone"], "allocatable": {"count": limit}}])
 }
 
 fn pod(uid: &str) -> Pod {
@@ -358,4 +373,18 @@ async fn a_waiting_pod_releases_an_attachment_that_the_driver_does_not_need() {
         node.csi.set_up(&pod(uid), "v", &volume, false).await.unwrap();
         assert_eq!(node.csi.in_use().borrow().contains(IN_USE), is_in_use);
     }
+}
+
+#[tokio::test]
+async fn the_limit_of_volumes_is_updated_without_removing_the_driver() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await;
+    for limit in [2, 5] {
+        *node.limit.lock() = limit;
+        let written = node.api.until(|write| (write.body["spec"]["drivers"] == entries(limit)).then_some(()));
+        tokio::time::timeout(WAIT_MAX, written).await.unwrap();
+    }
+    let lists: Vec<_> =
+        node.api.writes().iter().filter_map(|write| write.body["spec"].get("drivers").cloned()).collect();
+    assert_eq!(lists, [3, 2, 5].map(entries));
 }
