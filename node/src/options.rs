@@ -5,6 +5,8 @@ use crate::credential_providers::CredentialProviders;
 use crate::logs::folders::LogFolders;
 use crate::memory::MachineMemory;
 use api_client::isolation::{Enforcement, SandboxAddresses};
+use api_machinery::names::is_dns1123_label;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -163,6 +165,20 @@ pub struct HollowOptions {
     pub failures_per_mille: u32,
 }
 
+impl HollowOptions {
+    /// The defaults, with node names that differ from those of other servers.
+    pub fn of_server(name: &str) -> Self {
+        // The name of a node is also the value of a label. A server can have any name.
+        let readable = format!("hollow-{name}-");
+        let name_prefix = if is_dns1123_label(&format!("{readable}{}", u32::MAX)).is_empty() {
+            readable
+        } else {
+            format!("hollow-{:.10x}-", Sha256::digest(name))
+        };
+        Self { name_prefix, ..Self::default() }
+    }
+}
+
 impl Default for HollowOptions {
     fn default() -> Self {
         Self {
@@ -227,5 +243,11 @@ mod tests {
         assert_eq!(client_ca("clients.crt").unwrap(), b"clients");
         assert_eq!(client_ca("").unwrap(), b"servers");
         assert!(client_ca("missing.crt").unwrap_err().starts_with("failed to read"));
+    }
+
+    #[test]
+    fn simulated_nodes_have_valid_names_on_any_server() {
+        let prefixes = ["s1", "S_1", &"s".repeat(60)].map(|name| HollowOptions::of_server(name).name_prefix);
+        assert_eq!(prefixes, ["hollow-s1-", "hollow-7f37d047e0-", "hollow-b577fa8952-"]);
     }
 }

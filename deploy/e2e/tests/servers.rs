@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use e2e::{Members, Server, Servers, binary};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client, Error};
 use serde_json::{Value, json};
@@ -242,4 +242,22 @@ async fn a_server_with_its_state_in_etcd_continues_with_new_keys_if_all_are_lost
     server.until_ready().await?;
     let maps: Api<ConfigMap> = Api::namespaced(server.client().await?, "default");
     maps.get("kept").await.map(drop).context("an object is lost")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_server_has_its_own_simulated_nodes() -> Result<()> {
+    let mut servers = Servers::prepare(&[1, 1, 1])?;
+    for index in 0..3 {
+        servers.start(index)?;
+    }
+    servers.until_ready(0).await?;
+    let nodes: Api<Node> = Api::all(servers.client(0).await?);
+    let deadline = Instant::now() + FAILOVER_TIMEOUT;
+    for name in ["hollow-s0-0", "hollow-s1-0", "hollow-s2-0"] {
+        while let Err(error) = nodes.get(name).await {
+            ensure!(Instant::now() < deadline, "failed to get {name}: {error}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
 }

@@ -30,7 +30,7 @@ const KUBELET_PORT: u16 = 10250;
 /// etcd's port for peers.
 const PEER_PORT: u16 = 2380;
 const JOIN_PORT: u16 = 2390;
-const NAME: &str = "default";
+pub(crate) const NAME: &str = "default";
 const BACKUP_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 const BACKUP_COUNT: usize = 7;
 

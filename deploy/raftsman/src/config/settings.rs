@@ -218,7 +218,7 @@ pub(crate) struct Settings {
     /// Port on which the node agent is served [default: 10250]
     #[arg(long)]
     pub(crate) kubelet_port: Option<u16>,
-    /// Simulate this many nodes; use it on only one server of a cluster, because their names are fixed
+    /// Simulate this many nodes: hollow-0 and so on, or hollow-NAME-0 on a server with a --name
     #[arg(long)]
     pub(crate) hollow_nodes: Option<usize>,
     /// Controllers to run, comma-separated: * for all, NAME for one, -NAME to leave one out [default: *]

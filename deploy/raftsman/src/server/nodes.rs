@@ -55,7 +55,11 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, stages: &Sta
             None
         }
     };
-    let hollow = HollowOptions::default();
+    let hollow = if config.name == crate::config::NAME {
+        HollowOptions::default()
+    } else {
+        HollowOptions::of_server(&config.name)
+    };
     node::start_hollow(client, server, config.node.hollow_nodes, &hollow, supervisor, heartbeats).await?;
     let engine =
         match config.node.is_wanted.then(|| engine(config, Peers::All(machine(api, &config.node.name)))).transpose() {
