@@ -92,3 +92,19 @@ fn a_long_list_of_announced_trailers_is_not_forwarded() {
         assert_eq!(headers.contains_key("trailer"), is_kept, "{lines} lines of {names}");
     }
 }
+
+#[tokio::test]
+async fn trailers_of_a_request_cannot_forge_the_headers_of_the_proxy() {
+    let (informers, Options { http, .. }, _supervisor) = proxy(18710).await;
+    let endpoint = listen_as_endpoint(&informers).await;
+    let mut client = TcpStream::connect(http).await.unwrap();
+    let request = "POST /gone HTTP/1.1\r\nHost: shop.test\r\nTransfer-Encoding: chunked\r\nTrailer: x-forwarded-for\r\n\r\n\
+        2\r\nhi\r\n0\r\nx-forwarded-for: forged\r\n\r\n";
+    client.write_all(request.as_bytes()).await.unwrap();
+    let accepted = tokio::time::timeout(Duration::from_secs(60), endpoint.accept()).await;
+    let (mut stream, mut seen) = (accepted.unwrap().unwrap().0, String::new());
+    while !(seen.contains("\r\n0\r\n") && seen.ends_with("\r\n\r\n")) {
+        seen.push(stream.read_u8().await.unwrap().into());
+    }
+    assert!(seen.ends_with("hi\r\n0\r\n\r\n"), "{seen}");
+}
