@@ -26,5 +26,5 @@ mod tests;
 pub use command::Error;
 pub use ipvs::check_ipvs;
 pub use kernel::remove_rules;
-pub use options::{Mode, Options};
+pub use options::{CLOSED_PORT, Mode, Options};
 pub use sync::{Informers, start};

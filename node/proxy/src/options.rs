@@ -4,6 +4,9 @@ use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+/// A port on which nothing listens, and which no external address gets. A refused connection to it shows that a machine has the address.
+pub const CLOSED_PORT: u16 = 1;
+
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub mode: Mode,

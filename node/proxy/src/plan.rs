@@ -142,7 +142,8 @@ impl Planner<'_> {
     fn is_reserved(&self, ip: IpAddr, port: u16) -> bool {
         let Options { reserved_ports, node_addresses, api_servers, .. } = self.options;
         let is_everywhere = port > WELL_KNOWN_PORT_MAX;
-        (reserved_ports.contains(&port) && (is_everywhere || node_addresses.contains(&ip)))
+        port == crate::CLOSED_PORT
+            || (reserved_ports.contains(&port) && (is_everywhere || node_addresses.contains(&ip)))
             || api_servers.iter().any(|server| server.port() == port && (is_everywhere || server.ip() == ip))
     }
 

@@ -98,6 +98,13 @@ fn external_addresses_cannot_take_the_ports_of_the_cluster() {
 }
 
 #[test]
+fn no_external_address_gets_the_port_that_servers_probe() {
+    let spec = json!({"clusterIPs": ["10.96.0.5"], "externalIPs": ["192.0.2.9"], "ports": [{"port": 1}]});
+    let routes = plan(&from_value(json!({"spec": spec})).unwrap(), &[], &Options::default(), None).routes;
+    assert_eq!(routes.keys().map(|frontend| frontend.address.to_string()).collect::<Vec<_>>(), ["10.96.0.5:1"]);
+}
+
+#[test]
 fn external_addresses_cannot_take_the_api_servers_of_an_agent() {
     let spec = json!({"clusterIPs": ["10.96.0.5"], "externalIPs": ["192.0.2.1", "192.0.2.2"],
         "ports": [{"port": 443}, {"port": 7443}]});

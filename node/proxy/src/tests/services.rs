@@ -96,7 +96,7 @@ fn load_balancers_on_a_loopback_address_count_as_sockets_of_their_namespace() {
 fn the_routes_of_a_namespace_are_limited() {
     let Some(lab) = Lab::new("routes") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
-    let ports: Vec<_> = (1..=350).map(|port| json!({"port": port})).collect();
+    let ports: Vec<_> = (101..=450).map(|port| json!({"port": port})).collect();
     for (number, namespace, served) in [(1, "a", 70_000), (2, "a", 350), (3, "b", 70_000)] {
         let addresses: Vec<_> = (1..200).map(|host| format!("198.18.{number}.{host}")).collect();
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});
@@ -142,7 +142,7 @@ fn the_nftables_elements_of_a_namespace_are_limited() {
 fn the_iptables_chains_of_a_namespace_are_limited() {
     let Some(lab) = Lab::new("chains") else { return };
     let mut node = Node::new(&lab, Mode::Iptables);
-    let ports: Vec<_> = (1..=100).map(|port| json!({"port": port})).collect();
+    let ports: Vec<_> = (101..=200).map(|port| json!({"port": port})).collect();
     for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 100), (3, "b", 10_000)] {
         let addresses: Vec<_> = (1..100).map(|host| format!("198.18.{number}.{host}")).collect();
         let spec = json!({"clusterIPs": [format!("10.96.1.{number}")], "externalIPs": addresses, "ports": ports});

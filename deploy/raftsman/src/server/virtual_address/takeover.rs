@@ -9,6 +9,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Api;
 use kube::api::PostParams;
+use node_proxy::CLOSED_PORT;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,8 +21,6 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 const READ_MAX: Duration = Duration::from_secs(1);
 /// Age at which a Lease is late. The holder renews it every 2 s.
 const LATE: Duration = Duration::from_millis(2250);
-/// A port on which nothing listens. The kernel refuses connections to it even if the API's backlog is full.
-const CLOSED_PORT: u16 = 1;
 const PROBE_MAX: Duration = Duration::from_millis(200);
 
 /// The last change of the Lease, and when this server first read it.
@@ -67,6 +66,7 @@ impl Renewal {
 
 /// True if no machine accepts or refuses connections. The machine of a killed server refuses them until the address expires.
 async fn is_absent(address: SocketAddr) -> bool {
+    // The kernel responds at the closed port even if the API's backlog is full.
     // Single packets can be lost, and a firewall may drop those for the closed port.
     for port in [address.port(), CLOSED_PORT, address.port(), CLOSED_PORT] {
         match timeout(PROBE_MAX, TcpStream::connect((address.ip(), port))).await {
