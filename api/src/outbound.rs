@@ -239,9 +239,8 @@ impl Client {
             request.headers_mut().insert(name, HeaderValue::from_static(value));
         }
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
-        // With a time limit of its own, so that a slow store does not appear as a timeout of the called server.
-        let refresh = tokio::time::timeout(timeout, self.target.refresh(registry).boxed());
-        refresh.await.map_err(|_| Error::Store(Error::Timeout.to_string()))??;
+        // Outside of the timeout, so that a slow store does not appear as a failure of the called server.
+        self.target.refresh(registry).boxed().await?;
         let call = async {
             let _permit = match owner {
                 Some(owner) => Either::Left(self.calls.acquire_for(owner).await),

@@ -143,8 +143,13 @@ impl Monitor {
         let unavailable = |reason, message| Availability { status: "False", reason, message };
         let [namespace, name] = ["namespace", "name"].map(|field| str_or_empty(&self.service, &[field]));
         let (about, port) = (format!("service/{name} in {namespace:?}"), &self.service["port"]);
+        let unknown = |error: &dyn std::fmt::Display| Availability {
+            status: "Unknown",
+            reason: "ServiceAccessError",
+            message: format!("{about} cannot be checked due to: {error}"),
+        };
         if error.is_of_the_store() {
-            return unavailable("ServiceAccessError", format!("{about} cannot be checked due to: {error}"));
+            return unknown(error);
         }
         let services = self.registry.kinds().stored("", "services").and_then(|kind| kind.store().ok());
         let (outbound::Error::Service(_), Some(services)) = (error, services) else {
@@ -157,9 +162,7 @@ impl Monitor {
                 Err(StorageError::NotFound { .. }) => {
                     return unavailable("ServiceNotFound", format!("{about} is not present"));
                 }
-                Err(error) => {
-                    return unavailable("ServiceAccessError", format!("{about} cannot be checked due to: {error}"));
-                }
+                Err(error) => return unknown(&error),
             };
         let read = outbound::read_service(&self.registry, namespace, name).await;
         let lacks_slices = read.is_ok_and(|(_, slices)| slices.is_empty());

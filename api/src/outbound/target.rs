@@ -10,11 +10,14 @@ use api_storage::{ListOptions, ListRevision, ReadRevision, StorageError, Stored}
 use rand::seq::IndexedRandom;
 use serde_json::Value;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Mutex;
 
 const HTTPS_PORT: u16 = 443;
 /// EndpointSlices of a Service that are read. Endpoints in further ones get no requests.
 const SLICES_MAX: usize = 16;
+/// Time for reading a Service and its endpoints. A list waits 3 s for an unfilled cache before it reads the store.
+const READ_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// An IP address or host name, a port, and the node of an endpoint.
 pub(super) type Address = (String, u16, Option<String>);
@@ -63,12 +66,16 @@ impl Target {
         }
     }
 
-    /// Updates the [`addresses`] of a Service.
+    /// Updates the [`addresses`] of a Service. If the store fails, the last ones stay in use.
     pub(super) async fn refresh(&self, registry: Option<&Registry>) -> Result<(), Error> {
         let (Some((namespace, name)), Some(registry)) = (&self.service, registry) else { return Ok(()) };
-        let (service, slices) = read_service(registry, namespace, name).await?;
-        let versions: Vec<i64> = std::iter::once(&service).chain(&slices).map(|one| one.resource_version()).collect();
+        let read = tokio::time::timeout(READ_TIME_MAX, read_service(registry, namespace, name)).await;
         let mut resolved = self.resolved.lock().await;
+        let (service, slices) = match read.unwrap_or_else(|_| Err(Error::Store(Error::Timeout.to_string()))) {
+            Err(Error::Store(_)) if !resolved.versions.is_empty() => return Ok(()),
+            read => read?,
+        };
+        let versions: Vec<i64> = std::iter::once(&service).chain(&slices).map(|one| one.resource_version()).collect();
         if resolved.versions != versions {
             let found = addresses(registry, &service, &slices, self.port).await;
             *resolved = Resolved { versions, addresses: found.map_err(|error| Error::Service(error.to_string()))? };

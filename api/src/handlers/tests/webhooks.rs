@@ -588,3 +588,15 @@ async fn a_failure_of_the_store_does_not_skip_a_webhook() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_last_endpoints_of_a_webhook_are_used_while_the_store_fails() {
+    let store = Arc::new(MemoryStore::new());
+    let (healthy, failing) = (Server::start().await, Server::on(Arc::clone(&store), |registry| registry).await);
+    store.fail_ranges(Some("/registry/endpointslices"));
+    let client = crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": "kubernetes"}}));
+    for (server, message) in [(&failing, "from the store"), (&healthy, "no endpoints"), (&failing, "no endpoints")] {
+        let error = client.connect(server.handlers.registry()).await.err().unwrap().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+}
