@@ -88,23 +88,38 @@ mod tests {
         Arc::new(RequestContext::new(info, Arc::new(user)))
     }
 
-    // proves: OP-01
-    #[test]
-    fn a_tenant_that_fills_all_seats_and_queues_does_not_block_another_one() {
+    /// A flow schema whose seats and queues are all taken by the requests that `busy` returns.
+    fn filled_by(busy: impl Fn(u32) -> Arc<RequestContext>) -> Arc<Flow> {
         let level = Arc::new(Level::new("level", &Arc::default()));
         level.configure(Mode::Queue { queues: 2, hand: 2, length_max: 5 }, Share::default());
         level.set_seats(20);
         let flow = Arc::new(Flow::new("flow", "", Some(Distinguisher::ByUser), Arc::clone(&level), ""));
-        let start = |cx: &Arc<RequestContext>| level.start(flow.hash(cx), Work::of(1), &flow, cx);
-        assert_eq!((0..100).filter(|account| start(&request_of("busy", *account)).is_ok()).count(), 20 + 2 * 5);
-        assert_eq!(flow.check(&request_of("busy", 100)), Err(Rejection::QueueFull));
+        let accepted = (0..100).map(&busy).filter(|cx| level.start(flow.hash(cx), Work::of(1), &flow, cx).is_ok());
+        assert_eq!(accepted.count(), 20 + 2 * 5);
+        assert_eq!(flow.check(&busy(100)), Err(Rejection::QueueFull));
+        flow
+    }
 
-        let other = request_of("other", 0);
-        for _ in 0..5 {
-            assert_eq!(flow.check(&other), Ok(()));
-            let started = start(&other).unwrap();
-            assert!(started.wait.is_none());
-            level.finish(started.key);
+    fn assert_runs_at_once(flow: &Arc<Flow>, cx: &Arc<RequestContext>, work: Work) {
+        assert_eq!(flow.check(cx), Ok(()));
+        let started = flow.level.start(flow.hash(cx), work, flow, cx).unwrap();
+        assert!(started.wait.is_none());
+        flow.level.finish(started.key);
+    }
+
+    // proves: OP-01
+    #[test]
+    fn a_tenant_that_fills_all_seats_and_queues_does_not_block_another_one() {
+        let flow = filled_by(|account| request_of("busy", account));
+        // The tenant's objects and watches can raise the estimates for the lists and writes of others.
+        for work in [Work::of(1), Work::of(1), Work::of(10), Work::write(100, 10)] {
+            assert_runs_at_once(&flow, &request_of("other", 0), work);
         }
+    }
+
+    #[test]
+    fn a_busy_controller_does_not_block_another_one() {
+        let flow = filled_by(|_| request_of("kube-system", 0));
+        assert_runs_at_once(&flow, &request_of("kube-system", 1), Work::of(1));
     }
 }

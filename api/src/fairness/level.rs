@@ -43,12 +43,6 @@ pub(super) struct Entry {
     granted: Option<oneshot::Sender<()>>,
 }
 
-impl Entry {
-    fn has_owner_of(&self, cx: &RequestContext) -> bool {
-        self.cx.user.owner() == cx.user.owner()
-    }
-}
-
 /// A request that runs, or that waits for `granted` in a queue of length `queue_length`.
 pub(super) struct Started {
     pub(super) key: Key,
@@ -112,9 +106,9 @@ impl Level {
         let mut state = self.state.lock();
         let at = self.now();
         let requests = &mut state.requests;
-        let key = match requests.may_overtake(work.width(), |other| other.has_owner_of(cx)) {
-            true => requests.overtake(at, work, entry),
-            false => requests.start(at, hash, work, entry)?,
+        let key = match overtaking_work(requests, work, cx) {
+            Some(work) => requests.overtake(at, work, entry),
+            None => requests.start(at, hash, work, entry)?,
         };
         let wait = requests.is_waiting(key).then(|| {
             let (granted, receiver) = oneshot::channel();
@@ -153,7 +147,7 @@ impl Level {
     /// Checks if a request of this flow could run or wait now.
     pub(super) fn check(&self, hash: u64, cx: &RequestContext) -> Result<(), Rejection> {
         let mut state = self.state.lock();
-        if state.requests.may_overtake(1, |other| other.has_owner_of(cx)) {
+        if overtaking_work(&state.requests, Work::of(1), cx).is_some() {
             return Ok(());
         }
         let outcome = state.requests.check(self.now(), hash);
@@ -230,5 +224,18 @@ impl Level {
         if let Some(end) = state.requests.next_end() {
             self.timer.set(end);
         }
+    }
+}
+
+/// The work with which the request may overtake the queues, if it may.
+fn overtaking_work(requests: &QueueSet<Entry>, work: Work, cx: &RequestContext) -> Option<Work> {
+    requests.overtaking_work(work, |other| client_of(&other.cx) == client_of(cx))
+}
+
+/// The name under which the seats of a request count. A tenant can keep one controller in `kube-system` busy, so these count separately.
+fn client_of(cx: &RequestContext) -> &str {
+    match cx.user.owner() {
+        "system:serviceaccount:kube-system" => &cx.user.name,
+        owner => owner,
     }
 }

@@ -16,19 +16,23 @@ const OVERTAKING_SEATS_DIVISOR: u32 = 10;
 const CLIENT_SEATS_DIVISOR: u32 = 20;
 
 impl<T> QueueSet<T> {
-    /// True if a request with `width` seats would have to wait, but may use [`Self::overtake`]. `is_same_client` selects the other
-    /// requests of its client.
-    pub fn may_overtake(&self, width: u32, is_same_client: impl Fn(&T) -> bool) -> bool {
+    /// The work to pass to [`Self::overtake`]; `None` if the request need not wait, or may not overtake. `is_same_client` selects the
+    /// other requests of its client.
+    pub fn overtaking_work(&self, work: Work, is_same_client: impl Fn(&T) -> bool) -> Option<Work> {
         // With a single queue, the administrator has asked for the order of arrival.
-        if self.runs_at_once(width)
-            || !matches!(self.mode, Mode::Queue { queues: 2.., .. })
-            || self.overtaking_seats + width > self.seats_max / OVERTAKING_SEATS_DIVISOR
-        {
-            return false;
+        let is_fair = matches!(self.mode, Mode::Queue { queues: 2.., .. });
+        let allowed = self.seats_max / CLIENT_SEATS_DIVISOR;
+        if self.runs_at_once(work.width()) || !is_fair || allowed == 0 {
+            return None;
         }
-        let Some(allowed) = (self.seats_max / CLIENT_SEATS_DIVISOR).checked_sub(width) else { return false };
+        // Other clients can raise the estimate of a request with their objects and watches.
+        let work = Work { seats: work.seats.min(allowed), ..work.narrowed(allowed) };
+        if self.overtaking_seats + work.width() > self.seats_max / OVERTAKING_SEATS_DIVISOR {
+            return None;
+        }
         let mut own = self.requests().filter(|(_, request)| request.started.is_some() && is_same_client(&request.info));
-        own.try_fold(allowed, |left, (_, request)| left.checked_sub(request.work.width())).is_some()
+        own.try_fold(allowed - work.width(), |left, (_, request)| left.checked_sub(request.work.width()))?;
+        Some(work)
     }
 
     /// Adds a request that runs at once.
@@ -52,7 +56,7 @@ mod tests {
     /// A level whose 40 seats are all occupied by one client, and the requests of that client.
     fn full(mode: Mode) -> (QueueSet<u32>, Vec<Key>) {
         let mut set = QueueSet::new(NOW, mode, 40);
-        assert!(!set.may_overtake(1, |_| false), "seats are free");
+        assert_eq!(overtake(&mut set, 1, Work::of(1)), None, "seats are free");
         let keys = (0..40).map(|_| set.start(NOW, 0, Work::of(1), BUSY_CLIENT).unwrap()).collect();
         (set, keys)
     }
@@ -62,7 +66,7 @@ mod tests {
     }
 
     fn overtake(set: &mut QueueSet<u32>, client: u32, work: Work) -> Option<Key> {
-        set.may_overtake(work.width(), |other| *other == client).then(|| set.overtake(NOW, work, client))
+        set.overtaking_work(work, |other| *other == client).map(|work| set.overtake(NOW, work, client))
     }
 
     #[test]
@@ -70,11 +74,11 @@ mod tests {
         let (mut set, _) = full(queues(8));
         let table = [
             (BUSY_CLIENT, 1, false),
-            (1, 3, false),
             (1, 1, true),
+            (1, 2, false),
             (1, 1, true),
             (1, 1, false),
-            (2, 2, true),
+            (2, 10, true),
             (3, 1, false),
         ];
         for (client, seats, may) in table {
@@ -89,7 +93,7 @@ mod tests {
     #[test]
     fn levels_without_fair_queuing_allow_no_overtaking() {
         for mode in [Mode::Reject, Mode::Exempt, queues(1)] {
-            assert!(!full(mode).0.may_overtake(1, |_| false), "{mode:?}");
+            assert_eq!(overtake(&mut full(mode).0, 1, Work::of(1)), None, "{mode:?}");
         }
     }
 
@@ -101,9 +105,9 @@ mod tests {
             let key = overtake(&mut set, client, write).unwrap();
             set.finish(NOW, key);
         }
-        assert!(!set.may_overtake(1, |_| false));
+        assert_eq!(overtake(&mut set, 3, Work::of(1)), None);
         set.advance(write.final_time);
-        assert!(set.may_overtake(2, |client| *client == 1));
+        assert!(overtake(&mut set, 1, write).is_some());
     }
 
     #[test]
