@@ -8,6 +8,7 @@ use crate::pods::plan::PodFailure;
 use crate::pods::resources::{CRITICAL_PRIORITY, priority};
 use crate::pods::roster::Roster;
 use crate::pods::worker::{Shared, grace};
+use futures::future::{OptionFuture, join_all};
 use serde::Deserialize;
 use std::convert::Infallible;
 use std::io;
@@ -70,11 +71,13 @@ async fn follow(shared: &Shared, stages: &[Stage]) -> io::Result<Infallible> {
         }
         shared.recorder.node("Shutdown", "Shutdown manager detected shutdown event".to_owned());
         shared.state.send_modify(|state| state.is_shutting_down = true);
-        stop_pods(&shared.roster, stages).await;
+        let until_unstaged = || OptionFuture::from(shared.setup.as_ref().map(|setup| setup.csi.until_unstaged()));
+        stop_pods(&shared.roster, stages, until_unstaged).await;
     }
 }
 
-async fn stop_pods(roster: &Roster, stages: &[Stage]) {
+/// Each stage also waits for the CSI volumes of its pods, because the next one can stop their driver.
+async fn stop_pods<F: Future>(roster: &Roster, stages: &[Stage], until_unstaged: impl Fn() -> F) {
     for (index, stage) in stages.iter().enumerate() {
         let mut pods = roster.active();
         pods.retain(|pod| stages.iter().rposition(|stage| stage.priority <= priority(pod)).unwrap_or(0) == index);
@@ -90,8 +93,15 @@ async fn stop_pods(roster: &Roster, stages: &[Stage]) {
             };
             stops.push(roster.terminate(uid(pod), failure));
         }
-        if tokio::time::timeout(Duration::from_secs(stage.seconds), futures::future::join_all(stops)).await.is_err() {
-            tracing::warn!(priority = stage.priority, "some pods did not stop within their part of the shutdown");
+        let stopped = async {
+            join_all(stops).await;
+            until_unstaged().await;
+        };
+        if tokio::time::timeout(Duration::from_secs(stage.seconds), stopped).await.is_err() {
+            tracing::warn!(
+                priority = stage.priority,
+                "some pods did not stop and release their volumes within their part of the shutdown"
+            );
         }
     }
 }
@@ -102,6 +112,19 @@ mod tests {
     use crate::testing::kubelet_config;
     use serde_json::json;
     use tokio::time::timeout;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_driver_is_not_stopped_while_its_volumes_are_unstaged() {
+        let config = kubelet_config("shutdownGracePeriod: 30s\nshutdownGracePeriodCriticalPods: 10s").unwrap();
+        let (roster, pod) =
+            (Roster::default(), json!({"metadata": {"uid": "driver"}, "spec": {"priority": CRITICAL_PRIORITY}}));
+        roster.add(Arc::new(serde_json::from_value(pod).unwrap()), Arc::default());
+        let mut stop = std::pin::pin!(stop_pods(&roster, &config.shutdown, std::future::pending::<()>));
+        for (seconds, is_stopped) in [(5, false), (16, true)] {
+            timeout(Duration::from_secs(seconds), &mut stop).await.unwrap_err();
+            assert_eq!(roster.get("driver").unwrap().termination.is_some(), is_stopped);
+        }
+    }
 
     // proves: KL-22
     #[tokio::test(start_paused = true)]
@@ -114,7 +137,7 @@ mod tests {
             roster.add(Arc::new(serde_json::from_value(pod).unwrap()), Arc::default());
         }
         let graces = || pods.map(|(uid, ..)| roster.get(uid)?.termination?.grace_seconds);
-        let mut stop = std::pin::pin!(stop_pods(&roster, &config.shutdown));
+        let mut stop = std::pin::pin!(stop_pods(&roster, &config.shutdown, || async {}));
         timeout(Duration::from_secs(19), &mut stop).await.unwrap_err();
         assert_eq!(graces(), [Some(3), Some(20), None]);
         timeout(Duration::from_secs(2), &mut stop).await.unwrap_err();

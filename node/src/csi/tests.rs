@@ -125,8 +125,7 @@ impl Node {
     }
 
     async fn until_unstaged(&self) {
-        let mut waiting = self.csi.to_unstage.subscribe();
-        tokio::time::timeout(WAIT_MAX, waiting.wait_for(BTreeMap::is_empty)).await.unwrap().unwrap();
+        tokio::time::timeout(WAIT_MAX, self.csi.until_unstaged()).await.unwrap();
     }
 
     fn last<M: Message + Default>(&self) -> M {

@@ -5,7 +5,7 @@ use super::driver::Ability;
 use super::record::Record;
 use super::{Csi, shown};
 use futures::stream::{FuturesUnordered, StreamExt};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -14,6 +14,11 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(2 * 60);
 
 impl Csi {
+    /// Waits until no volume without a pod is staged.
+    pub(crate) async fn until_unstaged(&self) {
+        drop(self.to_unstage.subscribe().wait_for(BTreeMap::is_empty).await);
+    }
+
     /// Passes the record of a pod to [`Self::unstage_volumes`]. Needs the lock of the volume.
     pub(super) fn unstage_later(&self, record: &Record) -> io::Result<()> {
         record.move_to_staging(&self.root)?;

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 const ADMINISTRATORS: &str = "system:masters";
 /// Time for which a positive result is kept (kubelet: 2 minutes for tokens, 5 for access).
 const ACCEPTED_TTL: Duration = Duration::from_secs(120);
-/// Time for which a negative result is kept (kubelet: 30 s).
+/// Time for which a negative result is kept (kubelet: 30 s). Results with an error, such as most rejected tokens, are not kept.
 const REJECTED_TTL: Duration = Duration::from_secs(10);
 /// Results that are kept of each kind of review. When full, negative and expired ones are dropped.
 const RESULTS_MAX: usize = 1024;

@@ -218,7 +218,7 @@ pub(crate) struct Settings {
     /// Port on which the node agent is served [default: 10250]
     #[arg(long)]
     pub(crate) kubelet_port: Option<u16>,
-    /// Simulate this many nodes: hollow-0 and so on, or hollow-NAME-0 on a server with a --name
+    /// Simulate this many nodes: hollow-0 and so on, or hollow-NAME-0 on a server with a --name (hashed unless it is a short DNS label)
     #[arg(long)]
     pub(crate) hollow_nodes: Option<usize>,
     /// Controllers to run, comma-separated: * for all, NAME for one, -NAME to leave one out [default: *]
