@@ -2,6 +2,7 @@
 
 mod allowing;
 mod flows;
+mod held;
 mod rules;
 mod selection;
 
@@ -14,6 +15,7 @@ use api_client::events::Level;
 use api_client::isolation::{Enforcement, Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
+use held::Held;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use selection::Selection;
 use std::collections::BTreeMap;
@@ -27,6 +29,9 @@ use tokio::time::{sleep, timeout};
 const TABLE: &str = "inet raftsman-policy";
 /// Duration of an update after which the rules count as out of date.
 const SLOW_UPDATE_THRESHOLD: Duration = Duration::from_secs(10);
+
+/// By [`Policy::key`].
+type Policies = BTreeMap<Key, Arc<Policy>>;
 
 /// Starts the firewall. `resolved` has the ConfigMaps of [`api_client::isolation`]. The rules of an earlier run stay until it
 /// is synced. Returns when that is slow, or when the first update has succeeded, has failed or is slow.
@@ -51,13 +56,15 @@ pub async fn start(
             resolved.synced().await;
         }
         let mut policies = follow(&resolved, node.clone(), enforcement.clone());
+        let mut held = Held::new(sandboxes.clone(), enforcement.subscribe());
         loop {
             let selecting = policies.borrow_and_update().clone();
-            let is_unused = selecting.is_empty();
+            let has_policies = !selecting.is_empty();
             // A copy, because the workers of pods wait for the lock of the channel.
             let addresses = sandboxes.borrow_and_update().clone();
             // Also without policies, to detect a machine that could not enforce later ones.
-            let (selection, applied) = match track(update(selecting, addresses, &enforcement), &is_current).await {
+            let updating = update(selecting, &mut held, addresses, &enforcement);
+            let (selection, applied) = match track(updating, &is_current).await {
                 Ok(updated) => updated,
                 Err(error) => {
                     tracing::error!(%error, "failed to enforce NetworkPolicies: new pods wait; retrying");
@@ -66,6 +73,7 @@ pub async fn start(
                 }
             };
             applied.cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace));
+            let is_unused = !has_policies && held.is_empty();
             if is_unused {
                 remove().await;
             }
@@ -75,6 +83,7 @@ pub async fn start(
                 tokio::select! {
                     _ = policies.changed() => break,
                     () = reassigned(&mut sandboxes, &selection) => break,
+                    () = held.until_outdated() => break,
                     () = sleep(CHECK_INTERVAL) => {}
                 }
                 let is_outdated =
@@ -134,13 +143,17 @@ pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Applied, Error> {
     Ok(Applied { cut, version })
 }
 
-/// As [`apply`], but no policy applies to the sandbox of another namespace.
+/// As [`apply`], but no policy applies to the sandbox of another namespace, and held addresses stay isolated.
 async fn update(
-    policies: BTreeMap<Key, Arc<Policy>>,
+    policies: Policies,
+    held: &mut Held,
     sandboxes: SandboxAddresses,
     enforcement: &watch::Sender<Enforcement>,
 ) -> Result<(Selection, Applied), Error> {
-    let (keys, policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
+    let holding = held.update(&policies).await?;
+    let (keys, mut policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
+    // Without keys, so that they do not count as the rules for which a new pod waits.
+    policies.extend(holding);
     let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
     let (selection, confined) = spawn_blocking(confine).await?;
     let applied = apply(&confined).await?;
@@ -198,7 +211,7 @@ fn follow(
     resolved: &Informer<ConfigMap>,
     node: String,
     enforcement: watch::Sender<Enforcement>,
-) -> watch::Receiver<BTreeMap<Key, Arc<Policy>>> {
+) -> watch::Receiver<Policies> {
     let (sender, receiver) = watch::channel(BTreeMap::new());
     resolved.on_change(move |delta| {
         let key = Policy::key(delta.object());

@@ -138,7 +138,7 @@ impl Planner<'_> {
 
     /// True if an external address could capture the cluster's own connections, after which the Service could not be deleted
     /// (CVE-2020-8554). Any address may be that of a server. Well-known ports, such as that of SSH, have other uses, and are
-    /// protected only on this node and on the known servers.
+    /// protected only on this node and on the known servers. Servers probe their virtual address at [`crate::CLOSED_PORT`].
     fn is_reserved(&self, ip: IpAddr, port: u16) -> bool {
         let Options { reserved_ports, node_addresses, api_servers, .. } = self.options;
         let is_everywhere = port > WELL_KNOWN_PORT_MAX;

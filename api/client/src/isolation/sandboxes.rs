@@ -8,10 +8,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+type Labels = BTreeMap<String, String>;
+
 #[derive(Clone, Debug, Default)]
 pub struct SandboxAddresses {
     /// Namespace and addresses, by the UID of the pod.
     pods: BTreeMap<String, (String, Vec<IpAddr>)>,
+    /// The last known labels of these pods, by UID.
+    labels: BTreeMap<String, Arc<Labels>>,
     /// For each address, the namespaces of the sandboxes that use it.
     owners: BTreeMap<IpAddr, Vec<String>>,
 }
@@ -30,8 +34,25 @@ impl SandboxAddresses {
         is_changed
     }
 
+    /// Records the labels of a pod that has addresses.
+    pub fn set_labels(&mut self, uid: &str, labels: Option<&Labels>) {
+        match labels.filter(|_| self.pods.contains_key(uid)) {
+            Some(labels) if self.labels.get(uid).is_some_and(|known| **known == *labels) => {}
+            Some(labels) => drop(self.labels.insert(uid.to_owned(), Arc::new(labels.clone()))),
+            None => drop(self.labels.remove(uid)),
+        }
+    }
+
+    /// The labels of each pod of the namespace whose sandbox has the address.
+    pub fn labels_at(&self, address: IpAddr, namespace: &str) -> impl Iterator<Item = Option<&Labels>> {
+        let pods =
+            self.pods.iter().filter(move |(_, (own, addresses))| addresses.contains(&address) && own == namespace);
+        pods.map(|(uid, _)| self.labels.get(uid).map(Arc::as_ref))
+    }
+
     /// Returns true if the pod had addresses.
     pub fn remove(&mut self, uid: &str) -> bool {
+        self.labels.remove(uid);
         let is_changed = self.pods.remove(uid).is_some();
         if is_changed {
             self.index_owners();

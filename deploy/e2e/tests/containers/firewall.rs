@@ -101,6 +101,36 @@ fn new_pods_wait_while_updates_of_the_firewall_fail() -> Result<()> {
     server.until(phases, "Running Running")
 }
 
+#[test]
+fn a_pod_that_is_deleted_by_force_cannot_escape_its_policy() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let _alone = crate::ONE_CLUSTER.lock();
+    let server = Cluster::start()?;
+    server.apply(&pod("target", "Never", "command: [/bin/busybox, httpd, -f, -vv]"))?;
+    server.until("kubectl get pod target -o jsonpath='{.status.phase}'", "Running")?;
+    let target = server.shell("kubectl get pod target -o jsonpath='{.status.podIP}'")?;
+    let selector = "{matchExpressions: [{key: free, operator: DoesNotExist}]}";
+    server.apply(&DENY_ALL.replace("{}", &format!("{selector}, policyTypes: [Egress]")))?;
+    server.until_holds("nft list ruleset", &format!("saddr {target} drop"))?;
+    let start_client = |name: &str| {
+        // As the first process of its container, the shell ignores SIGTERM.
+        let script = format!(
+            "while :; do /bin/busybox timeout 1 /bin/busybox wget -q {target}/{name} & /bin/busybox usleep 50000; done"
+        );
+        server.apply(&pod(name, "Never", &format!("command: [/bin/busybox, sh, -c, '{script}']")))?;
+        server.until(&format!("kubectl get pod {name} -o jsonpath='{{.status.phase}}'"), "Running")
+    };
+    start_client("deleted")?;
+    server.shell("kubectl delete pod deleted --force --grace-period=0")?;
+    start_client("released")?;
+    server.shell("kubectl label pod released free=yes")?;
+    let log = server.until_some("kubectl logs target", |log| log.contains("/released").then(|| log.to_owned()))?;
+    ensure!(!log.contains("/deleted"), "{log}");
+    Ok(())
+}
+
 /// Starts a server whose `nft` rejects updates of the firewall while the file `broken` exists, and waits for its node.
 fn run_with_breakable_firewall(server: &mut Cluster) -> Result<()> {
     let (folder, real) = (server.shared("programs")?, server.shell("command -v nft")?);

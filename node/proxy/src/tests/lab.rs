@@ -151,7 +151,7 @@ impl Lab {
         self.try_connect(from, to, PATIENT).unwrap()
     }
 
-    fn try_get(&self, from: &str, to: &str, limit: Duration) -> io::Result<String> {
+    pub(super) fn try_get(&self, from: &str, to: &str, limit: Duration) -> io::Result<String> {
         request(self.try_connect(from, to, limit)?)
     }
 

@@ -244,3 +244,39 @@ fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
     write("first", others);
     assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3");
 }
+
+#[test]
+fn a_sandbox_stays_isolated_after_its_pod_has_left_the_api() {
+    let Some(lab) = Lab::new("held") else { return };
+    let resolved = Informer::<ConfigMap>::detached();
+    let sandboxes = tokio::sync::watch::Sender::new(SandboxAddresses::default());
+    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
+    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
+    let _is_current =
+        lab.block_on(firewall::start(&resolved, node, sandboxes.subscribe(), sender, recorder, &lab.supervisor));
+    let (labels, address) = (json!({"app": "db"}), IpAddr::from([10, 42, 0, 2]));
+    let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop", "labels": labels}})).unwrap();
+    for end in ["sandbox", "labels", "policy"] {
+        sandboxes.send_modify(|all| {
+            all.set("uid", "shop", vec![address]);
+            all.set_labels("uid", pod.metadata.labels.as_ref());
+        });
+        for (pods, is_listed) in [(json!({"node": [address]}), true), (json!({}), false)] {
+            let text = json!({"selector": {"matchLabels": labels}, "pods": pods, "egress": []}).to_string();
+            let metadata =
+                json!({"name": "p", "resourceVersion": format!("{end}{is_listed}"), "annotations": {LABEL: "shop/p"}});
+            resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
+            until(|| {
+                (enforcement.borrow().check(&pod, &[address]).is_ok() == is_listed).then_some(()).ok_or("not applied")
+            });
+            lab.assert_blocked("a", "10.42.0.3:8080");
+            assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3", "the policy is only for egress");
+        }
+        match end {
+            "sandbox" => sandboxes.send_modify(|all| assert!(all.remove("uid"))),
+            "labels" => sandboxes.send_modify(|all| all.set_labels("uid", None)),
+            _ => resolved.delete(&api_client::Key::new("", "p")),
+        }
+        until(|| lab.try_get("a", "10.42.0.3:8080", BRIEF));
+    }
+}
