@@ -169,7 +169,7 @@ impl Caller {
 }
 
 /// Selects the connection to close if a class has more than `max`. Without access it is the oldest one of the address with the
-/// most, so that a flood from a pod does not end the handshakes of others.
+/// most, so that a flood from a pod does not end the handshakes of others. For IPv6, the address is taken from the /64 with the most.
 ///
 /// With access it is the oldest one of the namespace with the most. The API server has a connection for each
 /// `kubectl logs --follow`, so a user of one namespace could otherwise block the logs of all others.
@@ -177,7 +177,13 @@ fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone, max: usiz
     let class = |trust: Trust| callers.clone().enumerate().filter(move |(_, caller)| caller.trust() == trust);
     match [Trust::Stranger, Trust::KnownAddress, Trust::Access].into_iter().find(|trust| class(*trust).count() > max)? {
         Trust::Access => first_of_largest_group(class(Trust::Access).map(|(at, caller)| (at, caller.namespace.get()))),
-        trust => first_of_largest_group(class(trust).map(|(at, caller)| (at, caller.address))),
+        trust => {
+            let network = |caller: &Caller| caller.address.map(daemon::addresses::network);
+            let first = first_of_largest_group(class(trust).map(|(at, caller)| (at, network(caller))))?;
+            let busiest = network(callers.clone().nth(first)?);
+            let of_network = class(trust).filter(|(_, caller)| network(caller) == busiest);
+            first_of_largest_group(of_network.map(|(at, caller)| (at, caller.address)))
+        }
     }
 }
 
@@ -194,9 +200,7 @@ fn first_of_largest_group<K: Eq + Hash>(items: impl Iterator<Item = (usize, K)>)
 /// Serves one connection.
 async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, caller: Arc<Caller>) {
     let Ok(()) = api_streams::configure(&stream) else { return };
-    let reloading = Arc::clone(&certificates);
-    // Reads files.
-    let Ok(acceptor) = tokio::task::spawn_blocking(move || reloading.acceptor()).await else { return };
+    let Some(acceptor) = certificates.load().await else { return };
     let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     if let Ok(subject) = acceptor.subject(&chain) {
@@ -349,6 +353,14 @@ mod tests {
         };
         let callers = [caller(1, true), caller(1, true), caller(1, false), caller(2, false), caller(2, false)];
         assert_eq!(least_needed(callers.iter(), 2), Some(3));
+    }
+
+    #[test]
+    fn a_flood_from_an_ipv6_network_ends_its_own_connections() {
+        for addresses in [["fd00:1::1", "fd00:2::1", "fd00:2::2"], ["fd00:2::1", "fd00:2::2", "fd00:2::2"]] {
+            let callers = addresses.map(|address| Caller { address: address.parse().ok(), ..Caller::default() });
+            assert_eq!(least_needed(callers.iter(), 2), Some(1), "{addresses:?}");
+        }
     }
 
     #[tokio::test]

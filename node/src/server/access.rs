@@ -214,7 +214,7 @@ impl Reviews {
             Unavailable
         })?;
         let accepted = review.get("status").filter(|status| status[self.verdict] == true).cloned();
-        // kube-apiserver also reports it in this field if it could not check a token. The kubelet keeps no such result either.
+        // `status.error` can mean that kube-apiserver failed to check the token. The kubelet keeps no such result either.
         if accepted.is_none() && review["status"]["error"].is_string() {
             return Ok(None);
         }

@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -22,6 +23,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 /// Interval at which the certificate of an open connection is verified again.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
+/// Threads that read the certificates for new connections, which any stranger can open. Further connections wait.
+const LOAD_THREADS_MAX: usize = 4;
 
 /// The certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +51,7 @@ pub struct Unauthenticated;
 pub struct Reloading {
     source: CertificateSource,
     loaded: Mutex<(Certificates, Acceptor)>,
+    threads: Arc<Semaphore>,
 }
 
 impl Reloading {
@@ -56,7 +60,22 @@ impl Reloading {
     pub fn new(source: CertificateSource) -> Result<Self, TlsError> {
         let certificates = source.read().map_err(TlsError::Source)?;
         let acceptor = acceptor(&certificates)?;
-        Ok(Self { source, loaded: Mutex::new((certificates, acceptor)) })
+        Ok(Self {
+            source,
+            loaded: Mutex::new((certificates, acceptor)),
+            threads: Arc::new(Semaphore::new(LOAD_THREADS_MAX)),
+        })
+    }
+
+    /// Runs [`Self::acceptor`], which reads files, on another thread. `None` if that has panicked.
+    pub(super) async fn load(self: &Arc<Self>) -> Option<Acceptor> {
+        let (reloading, permit) = (Arc::clone(self), Arc::clone(&self.threads).acquire_owned().await.ok()?);
+        let load = move || {
+            // The thread keeps the permit even if the connection is closed.
+            let _permit = permit;
+            reloading.acceptor()
+        };
+        tokio::task::spawn_blocking(load).await.ok()
     }
 
     /// An acceptor with the present certificates. Uses the old ones if the new ones are invalid. A new client CA also applies
@@ -254,6 +273,26 @@ pub(crate) mod tests {
     pub(crate) fn reloading(authority: &Authority) -> Reloading {
         let certificates = certificates(authority);
         Reloading::new(CertificateSource::new(move || Ok(certificates.clone()))).unwrap()
+    }
+
+    #[test]
+    fn closed_connections_leave_a_limited_number_of_reads() {
+        let reads = Arc::new(Mutex::new(0));
+        let (counted, certificates) = (Arc::clone(&reads), certificates(&Authority::new()));
+        let source = CertificateSource::new(move || {
+            *counted.lock() += 1;
+            Ok(certificates.clone())
+        });
+        let reloading = Arc::new(Reloading::new(source).unwrap());
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let (_context, blocked) = (runtime.enter(), reads.lock());
+        for _ in 0..100 {
+            assert!(futures::FutureExt::now_or_never(reloading.load()).is_none());
+        }
+        drop(blocked);
+        // The only thread runs this after all reads.
+        runtime.block_on(tokio::task::spawn_blocking(|| {})).unwrap();
+        assert_eq!(*reads.lock(), 1 + LOAD_THREADS_MAX);
     }
 
     /// An acceptor with a certificate of a new CA, which clients do not know.
