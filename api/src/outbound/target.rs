@@ -72,7 +72,7 @@ impl Target {
         let read = tokio::time::timeout(READ_TIME_MAX, read_service(registry, namespace, name)).await;
         let mut resolved = self.resolved.lock().await;
         let (service, slices) = match read.unwrap_or_else(|_| Err(Error::Store(Error::Timeout.to_string()))) {
-            Err(Error::Store(_)) if !resolved.versions.is_empty() => return Ok(()),
+            Err(Error::Store(_)) if !resolved.addresses.is_empty() => return Ok(()),
             read => read?,
         };
         let versions: Vec<i64> = std::iter::once(&service).chain(&slices).map(|one| one.resource_version()).collect();

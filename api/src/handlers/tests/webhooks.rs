@@ -594,9 +594,18 @@ async fn the_last_endpoints_of_a_webhook_are_used_while_the_store_fails() {
     let store = Arc::new(MemoryStore::new());
     let (healthy, failing) = (Server::start().await, Server::on(Arc::clone(&store), |registry| registry).await);
     store.fail_ranges(Some("/registry/endpointslices"));
-    let client = crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": "kubernetes"}}));
-    for (server, message) in [(&failing, "from the store"), (&healthy, "no endpoints"), (&failing, "no endpoints")] {
-        let error = client.connect(server.handlers.registry()).await.err().unwrap().to_string();
-        assert!(error.contains(message), "{error}");
+    let external = json!({"metadata": {"name": "hook"}, "spec": {"type": "ExternalName", "externalName": "127.0.0.1"}});
+    for server in [&healthy, &failing] {
+        server.post("/api/v1/namespaces/default/services", &external).await.expect(201);
+    }
+    // The Service `kubernetes` has no endpoints.
+    for (name, last_error) in [("hook", "dial tcp 127.0.0.1:1"), ("kubernetes", "from the store")] {
+        let client =
+            crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": name, "port": 1}}));
+        let error = async |server: &Server| client.connect(server.handlers.registry()).await.err().unwrap();
+        assert!(error(&failing).await.is_of_the_store());
+        assert!(!error(&healthy).await.is_of_the_store());
+        let error = error(&failing).await.to_string();
+        assert!(error.contains(last_error), "{error}");
     }
 }
