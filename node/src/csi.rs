@@ -78,7 +78,7 @@ impl Csi {
         self.in_use.subscribe()
     }
 
-    /// Releases all volumes of a pod. They are unstaged later.
+    /// Unpublishes all volumes of a pod. Unused ones are unstaged in the background, or here if their record cannot be moved.
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
         let (root, uid) = (self.root.clone(), uid.to_owned());
         let mut records: Vec<Record> =

@@ -76,7 +76,8 @@ async fn follow(shared: &Shared, stages: &[Stage]) -> io::Result<Infallible> {
     }
 }
 
-/// Each stage also waits for the CSI volumes of its pods, because the next one can stop their driver.
+/// Stops the pods stage by stage. Each stage also waits until all CSI volumes without a pod are unstaged, because the next one
+/// can stop their driver.
 async fn stop_pods<F: Future>(roster: &Roster, stages: &[Stage], until_unstaged: impl Fn() -> F) {
     for (index, stage) in stages.iter().enumerate() {
         let mut pods = roster.active();
@@ -114,7 +115,7 @@ mod tests {
     use tokio::time::timeout;
 
     #[tokio::test(start_paused = true)]
-    async fn a_driver_is_not_stopped_while_its_volumes_are_unstaged() {
+    async fn a_stage_waits_for_unstaging_until_its_time_ends() {
         let config = kubelet_config("shutdownGracePeriod: 30s\nshutdownGracePeriodCriticalPods: 10s").unwrap();
         let (roster, pod) =
             (Roster::default(), json!({"metadata": {"uid": "driver"}, "spec": {"priority": CRITICAL_PRIORITY}}));

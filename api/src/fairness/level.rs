@@ -232,7 +232,8 @@ fn overtaking_work(requests: &QueueSet<Entry>, work: Work, cx: &RequestContext) 
     requests.overtaking_work(work, |other| client_of(&other.cx) == client_of(cx))
 }
 
-/// The name under which the seats of a request count. A tenant can keep one controller in `kube-system` busy, so these count separately.
+/// The name under which the seats of a request count. The service accounts of a namespace share one, except in `kube-system`: a tenant
+/// that keeps one controller busy must not block the others.
 fn client_of(cx: &RequestContext) -> &str {
     match cx.user.owner() {
         "system:serviceaccount:kube-system" => &cx.user.name,

@@ -70,7 +70,7 @@ impl Csi {
             self.unstage(record).await?;
             self.in_use.send_if_modified(|names| names.remove(&name));
         } else {
-            // A new pod has the volume. Its record will take this place.
+            // A new pod has the volume, which stays staged until its last pod releases it.
             record.remove_from_staging(&self.root).map_err(shown)?;
         }
         self.to_unstage.send_if_modified(|all| all.remove(&name).is_some());

@@ -85,7 +85,8 @@ impl From<String> for Error {
     }
 }
 
-/// A 500 is ignorable, because it is also the code for a failed conversion webhook. Reads of the store must check for it themselves.
+/// A 500 is ignorable, because it is also the code for a failed conversion webhook.
+/// A failed read of the store gives 500, too, so its caller must return `Fatal` explicitly.
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         if matches!(status.code, 429 | 503 | 504) { Self::Fatal(status) } else { Self::Ignorable(status.message) }

@@ -1,4 +1,5 @@
-//! Finds the pools of a node. A pool that spans nodes is read and validated once per cycle.
+//! Finds the pools of a node. A pool that spans nodes is read and validated once per cycle, and again for each node whose own slices
+//! complete its shared ones.
 
 use super::inventory::Usage;
 use super::pool::{Pool, Slices, is_complete};
