@@ -2,8 +2,8 @@
 
 use api_client::Key;
 use api_client::volumes::{
-    BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, claim_of,
-    class_of_claim, reference_to, volume_name,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
+    claim_of, class_of_claim, reference_to, volume_name,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -17,7 +17,9 @@ pub const NAME: &str = "raftsman.io/local-path";
 pub(super) fn node_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     let is_ours = PROVISIONER.iter().any(|key| annotation(claim, key) == Some(NAME));
     let is_waiting = volume_name(claim).is_empty() && claim.metadata.deletion_timestamp.is_none();
-    annotation(claim, SELECTED_NODE).filter(|_| is_ours && is_waiting)
+    // Such a claim is never bound, so its owner could select one node after another and leave a folder on each.
+    let is_lost = annotation(claim, BIND_COMPLETED).is_some();
+    annotation(claim, SELECTED_NODE).filter(|_| is_ours && is_waiting && !is_lost)
 }
 
 /// The claim of a volume that was not bound yet. It needs a new volume if this one is deleted.
@@ -136,6 +138,13 @@ mod tests {
         let mut other = claim.clone();
         other.metadata.annotations.as_mut().unwrap().remove(SELECTED_NODE);
         assert_eq!(node_of_claim(&other), None, "no pod uses it yet");
+    }
+
+    #[test]
+    fn a_claim_that_will_never_be_bound_gets_no_volume() {
+        let mut lost = claim(json!({}));
+        lost.metadata.annotations.as_mut().unwrap().insert(BIND_COMPLETED.into(), "yes".into());
+        assert_eq!(node_of_claim(&lost), None);
     }
 
     #[test]

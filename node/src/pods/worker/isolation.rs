@@ -21,18 +21,13 @@ const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 impl Worker {
-    /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them. By the labels,
-    /// the firewall keeps them isolated after a forced deletion.
+    /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them.
     pub(super) fn record_addresses(&self, pod: &Pod, observed: &Observed) {
         let Some(real) = &self.shared.options.real else { return };
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
         let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
-        real.sandboxes.send_if_modified(|all| {
-            let is_changed = all.set(uid(pod), namespace, addresses);
-            all.set_labels(uid(pod), pod.metadata.labels.as_ref());
-            is_changed
-        });
+        real.sandboxes.send_if_modified(|all| all.set(uid(pod), namespace, addresses));
     }
 
     /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.
