@@ -349,6 +349,7 @@ impl Pods {
     /// Removes pods that no longer exist. Their workers remove the containers.
     fn forget(&mut self, is_gone: impl Fn(&str, &Handle) -> bool) {
         for (uid, handle) in self.workers.extract_if(.., |uid, handle| is_gone(uid, handle)) {
+            self.shared.record_labels(&uid, None);
             handle.removed.cancel();
             self.shared.roster.remove(&uid);
         }
@@ -357,6 +358,7 @@ impl Pods {
     fn apply(&mut self, pod: Pod) {
         let key = uid(&pod).to_owned();
         self.undecoded.remove(&key);
+        self.shared.record_labels(&key, Some(kube::ResourceExt::labels(&pod)));
         let pod = Arc::new(pod);
         match self.workers.get(&key) {
             Some(handle) if !handle.pod.is_closed() => {

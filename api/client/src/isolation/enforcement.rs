@@ -46,8 +46,8 @@ impl Enforcement {
     }
 
     /// True if the policy has a known selector that matches the labels.
-    pub fn selects(&self, key: &Key, labels: Option<&BTreeMap<String, String>>) -> bool {
-        self.selectors.get(key).is_some_and(|selector| matches_labels(Some(selector), labels))
+    pub fn selects(&self, key: &Key, labels: &BTreeMap<String, String>) -> bool {
+        self.selectors.get(key).is_some_and(|selector| matches_labels(Some(selector), Some(labels)))
     }
 
     pub fn set_applied(&mut self, applied: BTreeMap<Key, Arc<Policy>>) {

@@ -14,7 +14,7 @@ type Labels = BTreeMap<String, String>;
 pub struct SandboxAddresses {
     /// Namespace and addresses, by the UID of the pod.
     pods: BTreeMap<String, (String, Vec<IpAddr>)>,
-    /// The last known labels of these pods, by UID.
+    /// The labels of the node's pods, by UID. A deleted pod has no entry, even while its sandbox remains.
     labels: BTreeMap<String, Arc<Labels>>,
     /// For each address, the namespaces of the sandboxes that use it.
     owners: BTreeMap<IpAddr, Vec<String>>,
@@ -34,25 +34,24 @@ impl SandboxAddresses {
         is_changed
     }
 
-    /// Records the labels of a pod that has addresses.
+    /// Records the newest labels of a pod; `None` after its deletion.
     pub fn set_labels(&mut self, uid: &str, labels: Option<&Labels>) {
-        match labels.filter(|_| self.pods.contains_key(uid)) {
+        match labels {
             Some(labels) if self.labels.get(uid).is_some_and(|known| **known == *labels) => {}
             Some(labels) => drop(self.labels.insert(uid.to_owned(), Arc::new(labels.clone()))),
             None => drop(self.labels.remove(uid)),
         }
     }
 
-    /// The labels of each pod of the namespace whose sandbox has the address.
-    pub fn labels_at(&self, address: IpAddr, namespace: &str) -> impl Iterator<Item = Option<&Labels>> {
-        let pods =
-            self.pods.iter().filter(move |(_, (own, addresses))| addresses.contains(&address) && own == namespace);
-        pods.map(|(uid, _)| self.labels.get(uid).map(Arc::as_ref))
+    /// True if a sandbox of the namespace has the address, and its pod is deleted or has labels that `selects` accepts.
+    pub fn is_deleted_or_selected(&self, address: IpAddr, namespace: &str, selects: impl Fn(&Labels) -> bool) -> bool {
+        let mut pods =
+            self.pods.iter().filter(|(_, (own, addresses))| addresses.contains(&address) && own == namespace);
+        pods.any(|(uid, _)| self.labels.get(uid).is_none_or(|labels| selects(labels)))
     }
 
     /// Returns true if the pod had addresses.
     pub fn remove(&mut self, uid: &str) -> bool {
-        self.labels.remove(uid);
         let is_changed = self.pods.remove(uid).is_some();
         if is_changed {
             self.index_owners();

@@ -115,9 +115,10 @@ fn a_pod_that_is_deleted_by_force_cannot_escape_its_policy() -> Result<()> {
     server.apply(&DENY_ALL.replace("{}", &format!("{selector}, policyTypes: [Egress]")))?;
     server.until_holds("nft list ruleset", &format!("saddr {target} drop"))?;
     let start_client = |name: &str| {
-        // As the first process of its container, the shell ignores SIGTERM.
+        // SIGTERM ends only `tail`.
         let script = format!(
-            "while :; do /bin/busybox timeout 1 /bin/busybox wget -q {target}/{name} & /bin/busybox usleep 50000; done"
+            "/bin/busybox tail -F /before-sigterm-{name} & trap \"kill $!\" TERM; \
+             while :; do /bin/busybox timeout 1 /bin/busybox wget -q {target}/{name} & /bin/busybox usleep 50000; done"
         );
         server.apply(&pod(name, "Never", &format!("command: [/bin/busybox, sh, -c, '{script}']")))?;
         server.until(&format!("kubectl get pod {name} -o jsonpath='{{.status.phase}}'"), "Running")
@@ -128,6 +129,18 @@ fn a_pod_that_is_deleted_by_force_cannot_escape_its_policy() -> Result<()> {
     server.shell("kubectl label pod released free=yes")?;
     let log = server.until_some("kubectl logs target", |log| log.contains("/released").then(|| log.to_owned()))?;
     ensure!(!log.contains("/deleted"), "{log}");
+
+    // The deletion of a namespace removes its policies right after its pods.
+    start_client("last")?;
+    let count_tails = "grep -lsxz '/before-sigterm-las[t]' /proc/[0-9]*/cmdline | wc -l; true";
+    server.until(count_tails, "1\n")?;
+    server.shell("kubectl delete pod last --force --grace-period=0")?;
+    server.until(count_tails, "0\n")?;
+    server.shell("kubectl delete networkpolicy deny")?;
+    server.until_some("nft list tables", |tables| (!tables.contains("raftsman-policy")).then_some(()))?;
+    start_client("new")?;
+    let log = server.until_some("kubectl logs target", |log| log.contains("/new").then(|| log.to_owned()))?;
+    ensure!(!log.contains("/last"), "{log}");
     Ok(())
 }
 

@@ -1,7 +1,9 @@
-//! Keeps a sandbox isolated after its address has left a policy that still selects its labels.
+//! Keeps a sandbox isolated after its address has left a policy because its pod was deleted.
 //!
 //! The controller knows only the pods in the API. After a forced deletion the containers run for another second or more, and would have
 //! no policy during that time. Such an address is *held*: it stays isolated, without the rules that allow connections.
+//!
+//! The changed policy can arrive before the deletion, so an address is also held while the policy still selects the labels of its pod.
 
 use super::Policies;
 use api_client::Key;
@@ -59,12 +61,12 @@ impl Held {
             let sandboxes = last.sandboxes.borrow().clone();
             let isolated = last.listed.into_iter().chain(last.held);
             let held = isolated.filter_map(|(key, old)| {
-                let is_selected = |address: &IpAddr| {
-                    sandboxes
-                        .labels_at(*address, &key.namespace)
-                        .any(|labels| last.enforcement.borrow().selects(&key, labels))
+                let is_held = |address: &IpAddr| {
+                    sandboxes.is_deleted_or_selected(*address, &key.namespace, |labels| {
+                        last.enforcement.borrow().selects(&key, labels)
+                    })
                 };
-                let policy = isolate_removed(&old, listed.get(&key).map(Arc::as_ref), is_selected)?;
+                let policy = isolate_removed(&old, listed.get(&key).map(Arc::as_ref), is_held)?;
                 Some((key, Arc::new(policy)))
             });
             held.collect()
@@ -73,15 +75,15 @@ impl Held {
     }
 }
 
-/// A policy without rules for the selected addresses that `old` has and `new` lacks; `None` if there are none.
-fn isolate_removed(old: &Policy, new: Option<&Policy>, is_selected: impl Fn(&IpAddr) -> bool) -> Option<Policy> {
+/// A policy without rules for the held addresses that `old` has and `new` lacks; `None` if there are none.
+fn isolate_removed(old: &Policy, new: Option<&Policy>, is_held: impl Fn(&IpAddr) -> bool) -> Option<Policy> {
     if new.is_some_and(|new| new.pods == old.pods) {
         return None;
     }
     let kept: HashSet<&IpAddr> = new.iter().flat_map(|new| new.pods.values().flatten()).collect();
     let mut pods = old.pods.clone();
     pods.retain(|_, addresses| {
-        addresses.retain(|address| !kept.contains(address) && is_selected(address));
+        addresses.retain(|address| !kept.contains(address) && is_held(address));
         !addresses.is_empty()
     });
     let [ingress, egress] = [&old.ingress, &old.egress].map(|rules| rules.as_ref().map(|_| Vec::new()));

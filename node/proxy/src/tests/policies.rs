@@ -274,7 +274,7 @@ fn a_sandbox_stays_isolated_after_its_pod_has_left_the_api() {
         }
         match end {
             "sandbox" => sandboxes.send_modify(|all| assert!(all.remove("uid"))),
-            "labels" => sandboxes.send_modify(|all| all.set_labels("uid", None)),
+            "labels" => sandboxes.send_modify(|all| all.set_labels("uid", Some(&[].into()))),
             _ => resolved.delete(&api_client::Key::new("", "p")),
         }
         until(|| lab.try_get("a", "10.42.0.3:8080", BRIEF));

@@ -24,6 +24,10 @@ impl Worker {
     /// Reports the addresses of the sandbox to the firewall, so that no policy of another namespace applies to them.
     pub(super) fn record_addresses(&self, pod: &Pod, observed: &Observed) {
         let Some(real) = &self.shared.options.real else { return };
+        // Containers keep their network if only the process of the sandbox has ended.
+        if observed.sandbox().is_none() && !observed.is_stopped() {
+            return;
+        }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
         let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();

@@ -10,6 +10,7 @@ use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
 use kube::Client;
 use node_cri::Runtime;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -31,6 +32,16 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Reports the labels of a pod to the firewall, or with `None` its deletion. Its worker may be busy for minutes.
+    pub(crate) fn record_labels(&self, uid: &str, labels: Option<&BTreeMap<String, String>>) {
+        let Some(real) = &self.options.real else { return };
+        // The firewall reads them when it needs them, so no receiver is woken.
+        real.sandboxes.send_if_modified(|all| {
+            all.set_labels(uid, labels);
+            false
+        });
+    }
+
     /// Releases the emptyDirs of a stopped pod, and its resources outside of its folder. The folder must stay until this has succeeded.
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
