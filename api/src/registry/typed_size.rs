@@ -38,6 +38,7 @@ pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<
     let schema = Schema::built_in();
     let (field, detail) = find_excess(|| kind.definition(schema), new, old).or_else(|| {
         // The data of a revision has no schema, but controllers decode the pod template in it. It is immutable.
+        // The schema of a DaemonSet fits, because it also has the template at `spec.template`.
         let data = (kind.info.kind == "ControllerRevision" && old.is_none()).then(|| &new["data"])?;
         let (_, detail) = find_excess(|| schema.kind("apps", "v1", "DaemonSet"), data, None)?;
         Some(("data", detail))

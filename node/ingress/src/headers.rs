@@ -41,7 +41,7 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
     for name in headers.keys().filter(|name| is_trusted(name)).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
-    // hyper then sends no trailers. Some backends add them to the headers, where they would follow those of this proxy.
+    // Without this header, hyper forwards no trailers. Some backends treat them as headers, so they could forge `X-Forwarded-For`.
     headers.remove(TRAILER);
     // HTTP/2 sends each cookie separately.
     let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();

@@ -152,7 +152,7 @@ async fn update(
 ) -> Result<(Selection, Applied), Error> {
     let holding = held.update(&policies).await?;
     let (keys, mut policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
-    // Without keys, so that they do not count as the rules for which a new pod waits.
+    // The policies of held addresses get no keys, so that `enforcement` does not let a new pod start because of them.
     policies.extend(holding);
     let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
     let (selection, confined) = spawn_blocking(confine).await?;

@@ -17,7 +17,7 @@ pub const NAME: &str = "raftsman.io/local-path";
 pub(super) fn node_of_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
     let is_ours = PROVISIONER.iter().any(|key| annotation(claim, key) == Some(NAME));
     let is_waiting = volume_name(claim).is_empty() && claim.metadata.deletion_timestamp.is_none();
-    // Such a claim is never bound, so its owner could select one node after another and leave a folder on each.
+    // The binder never binds a claim that already has this annotation. Its owner could leave a folder on one node after another.
     let is_lost = annotation(claim, BIND_COMPLETED).is_some();
     annotation(claim, SELECTED_NODE).filter(|_| is_ours && is_waiting && !is_lost)
 }

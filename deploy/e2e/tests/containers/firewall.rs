@@ -115,7 +115,7 @@ fn a_pod_that_is_deleted_by_force_cannot_escape_its_policy() -> Result<()> {
     server.apply(&DENY_ALL.replace("{}", &format!("{selector}, policyTypes: [Egress]")))?;
     server.until_holds("nft list ruleset", &format!("saddr {target} drop"))?;
     let start_client = |name: &str| {
-        // SIGTERM ends only `tail`.
+        // SIGTERM ends only `tail`, which shows that the agent has seen the deletion.
         let script = format!(
             "/bin/busybox tail -F /before-sigterm-{name} & trap \"kill $!\" TERM; \
              while :; do /bin/busybox timeout 1 /bin/busybox wget -q {target}/{name} & /bin/busybox usleep 50000; done"

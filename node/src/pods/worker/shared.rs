@@ -32,7 +32,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Reports the labels of a pod to the firewall, or with `None` its deletion. Its worker may be busy for minutes.
+    /// Reports the labels of a pod to the firewall, or with `None` its deletion.
+    /// The watch of pods calls this, because the worker of the pod can be busy for minutes.
     pub(crate) fn record_labels(&self, uid: &str, labels: Option<&BTreeMap<String, String>>) {
         let Some(real) = &self.options.real else { return };
         // The firewall reads them when it needs them, so no receiver is woken.
