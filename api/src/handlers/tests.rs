@@ -36,6 +36,7 @@ mod typed_size;
 mod views;
 mod watches;
 mod webhook_memory;
+mod webhook_services;
 mod webhook_turns;
 mod webhooks;
 mod writes;
