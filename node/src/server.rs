@@ -18,6 +18,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use daemon::addresses::{expendable, first_of_largest_group};
 use daemon::tls::Bounded;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::BoxFuture;
@@ -29,9 +30,7 @@ use kube::Client;
 use kube::api::ListParams;
 use node_cri::Runtime;
 use parking_lot::Mutex;
-use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::hash::Hash;
+use std::collections::{HashSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -169,7 +168,7 @@ impl Caller {
 }
 
 /// Selects the connection to close if a class has more than `max`. Without access it is the oldest one of the address with the
-/// most, so that a flood from a pod does not end the handshakes of others. For IPv6, the address is taken from the /64 with the most.
+/// most, so that a flood from a pod does not end the handshakes of others.
 ///
 /// With access it is the oldest one of the namespace with the most. The API server has a connection for each
 /// `kubectl logs --follow`, so a user of one namespace could otherwise block the logs of all others.
@@ -178,23 +177,11 @@ fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone, max: usiz
     match [Trust::Stranger, Trust::KnownAddress, Trust::Access].into_iter().find(|trust| class(*trust).count() > max)? {
         Trust::Access => first_of_largest_group(class(Trust::Access).map(|(at, caller)| (at, caller.namespace.get()))),
         trust => {
-            let network = |caller: &Caller| caller.address.map(daemon::addresses::network);
-            let first = first_of_largest_group(class(trust).map(|(at, caller)| (at, network(caller))))?;
-            let busiest = network(callers.clone().nth(first)?);
-            let of_network = class(trust).filter(|(_, caller)| network(caller) == busiest);
-            first_of_largest_group(of_network.map(|(at, caller)| (at, caller.address)))
+            let addresses = class(trust).filter_map(|(at, caller)| Some((at, caller.address?)));
+            let chosen = expendable(addresses.clone().map(|(_, address)| address));
+            addresses.map(|(at, _)| at).nth(chosen)
         }
     }
-}
-
-/// The first position whose key is the most frequent one. Positions are ascending.
-fn first_of_largest_group<K: Eq + Hash>(items: impl Iterator<Item = (usize, K)>) -> Option<usize> {
-    let mut groups: HashMap<K, (usize, usize)> = HashMap::new();
-    for (at, key) in items {
-        let (_, size) = groups.entry(key).or_insert((at, 0));
-        *size += 1;
-    }
-    groups.into_values().min_by_key(|&(first, size)| (Reverse(size), first)).map(|(first, _)| first)
 }
 
 /// Serves one connection.

@@ -364,19 +364,6 @@ mod tests {
     use crate::join::tests::admission;
 
     #[test]
-    fn an_address_with_many_connections_does_not_end_those_of_others() {
-        let [server, stranger] = ["192.0.2.1", "192.0.2.9"].map(|address| address.parse::<IpAddr>().unwrap());
-        assert_eq!(expendable([server, stranger, stranger].into_iter()), 1);
-        assert_eq!(expendable([stranger, server].into_iter()), 0);
-    }
-
-    #[test]
-    fn the_addresses_of_an_ipv6_network_count_as_one() {
-        let clients = ["2001:db8:0:1::1", "2001:db8::1", "2001:db8::2"];
-        assert_eq!(expendable(clients.map(|address| address.parse::<IpAddr>().unwrap()).into_iter()), 1);
-    }
-
-    #[test]
     fn a_joined_server_does_not_publish_the_address_of_its_first_start() {
         let text = "initial-cluster = 'default=https://192.0.2.1:1'\nlisten-peer-urls = 'https://192.0.2.2:1'";
         let config = toml::from_str::<crate::config::Settings>(text).unwrap().resolve().unwrap();
