@@ -23,6 +23,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
+/// A request with longer attributes is denied if the call fails, because their length can be the cause.
+const ORDINARY_ATTRIBUTES_BYTES_MAX: usize = 8 * 1024;
 
 /// An authorizer. The first one with an opinion decides.
 #[derive(Debug)]
@@ -222,7 +224,7 @@ impl Webhook {
             Ok(status) => status,
             // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
             // or the response: many webhooks echo the request.
-            Err(error) if error.is_too_large() || matches!(error, Error::Status(StatusCode::PAYLOAD_TOO_LARGE)) => {
+            Err(error) if may_be_caused_by_size(&error, &spec) => {
                 return Ok(Opinion { allows: Some(false), reason: String::new(), error: error.to_string() });
             }
             Err(error) => return Err(error.to_string()),
@@ -251,6 +253,14 @@ impl Webhook {
             }
         }
     }
+}
+
+/// True if a call may have failed because of the size of its review. Not every webhook reports that with 413.
+fn may_be_caused_by_size(error: &Error, spec: &Value) -> bool {
+    let attributes = spec.get("resourceAttributes").unwrap_or(&spec["nonResourceAttributes"]);
+    error.is_too_large()
+        || matches!(error, Error::Status(StatusCode::PAYLOAD_TOO_LARGE))
+        || attributes.to_string().len() > ORDINARY_ATTRIBUTES_BYTES_MAX
 }
 
 #[cfg(test)]

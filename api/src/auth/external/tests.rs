@@ -468,6 +468,21 @@ async fn a_long_selector_does_not_skip_an_authorization_webhook_that_limits_its_
 }
 
 #[tokio::test]
+async fn only_a_short_request_skips_an_authorization_webhook_that_fails() {
+    let server = Server::start(|_, _| json!("unready")).await;
+    let authorizer = Authorizer::default();
+    add_webhook(&authorizer, &server);
+    // Users do not choose their groups, so these do not count.
+    let user = UserInfo::new("jane", (0..2_000).map(|number| format!("group-{number}")));
+    let is_denied = async |name_bytes| {
+        let selector = format!("metadata.name!={}", "a".repeat(name_bytes));
+        let list = Attributes { field_selector: &selector, ..Attributes::on_object(&user, "list", "", "pods", "") };
+        authorizer.decide(&list).await.denied
+    };
+    assert_eq!(tokio::join!(is_denied(253), is_denied(10_000)), (false, true));
+}
+
+#[tokio::test]
 async fn one_failed_call_does_not_skip_the_denial_of_an_authorization_webhook() {
     for kind in ["unready", "cut"] {
         let failure = Mutex::new(Some(json!(kind)));
