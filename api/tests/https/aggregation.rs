@@ -245,3 +245,21 @@ async fn a_write_to_a_silent_extension_frees_its_seat_at_its_deadline() {
     until(admin, SEATED, |seated| seated.text.contains("dump_requests") && !seated.text.contains("/apis/g.io/v1"))
         .await;
 }
+
+#[tokio::test]
+async fn the_availability_of_an_extension_is_unknown_while_its_endpoints_cannot_be_read() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let server = configured(Arc::clone(&store) as _, |_| {}).await;
+    let (mut admin, name) = (server.admin().await, "v1.example.com");
+    store.fail_ranges(Some("/registry/endpointslices"));
+    register(&mut admin, name, 443).await;
+    let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 443}]}});
+    assert_eq!(admin.post(SERVICES, service).await.code, 201);
+    until_reason(&mut admin, name, "ServiceAccessError").await;
+    assert_eq!(
+        admin.get(&format!("{API_SERVICES}/{name}")).await.json()["status"]["conditions"][0]["status"],
+        "Unknown"
+    );
+    store.fail_ranges(None);
+    until_reason(&mut admin, name, "EndpointsNotFound").await;
+}
