@@ -143,9 +143,7 @@ async fn storage_limits_apply_during_hooks_and_grace_periods() {
         let reason = if image.is_some() { "Killing" } else { "Started" };
         until(|| api.writes().iter().any(|write| write.body["reason"] == reason)).await;
 
-        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-        std::fs::create_dir_all(&empty_dir).unwrap();
-        std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();
+        exceed_size_limit(folder.path());
         let time = tokio::time::timeout(Duration::from_secs(60), time_until_end(&runtime, "c")).await;
         if time.is_ok() {
             until(|| api.writes().iter().any(|write| write.body["reason"] == "Evicted")).await;
@@ -157,6 +155,28 @@ async fn storage_limits_apply_during_hooks_and_grace_periods() {
         times.push(time.ok());
     }
     assert!(times.iter().all(Option::is_some), "{times:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn storage_limits_apply_between_containers_but_not_after_the_last_one() {
+    for (ended, phase, reason) in [(&["i"][..], "Failed", Some("Evicted")), (&["i", "c"], "Succeeded", None)] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["initContainers"] = json!([{"name": "i", "image": "web"}]);
+        pod["spec"]["containers"][0]["envFrom"] = json!([{"configMapRef": {"name": "missing"}}]);
+        pod["spec"]["restartPolicy"] = json!("Never");
+        pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+        pod["status"] = json!({"containerStatuses": [{"name": "c"}]});
+        run_containers(&runtime, "p", ended, "web").await;
+        for container in runtime.inner.list_containers(Some("p")).await.unwrap() {
+            runtime.inner.crash(&container.id, 0);
+        }
+        exceed_size_limit(folder.path());
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+        start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+        let status = final_status(&api).await;
+        assert_eq!((status["phase"].as_str(), status["reason"].as_str()), (Some(phase), reason));
+        assert_eq!(api.writes().iter().any(|write| write.body["reason"] == "Evicted"), reason.is_some());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,13 +197,8 @@ async fn a_pod_that_has_succeeded_keeps_its_result_if_it_is_evicted_while_its_si
         start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
         until(|| api.writes().iter().any(|write| write.body["reason"] == "Killing")).await;
 
-        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-        std::fs::create_dir_all(&empty_dir).unwrap();
-        std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();
-        let is_final = |write: &Write| matches!(write.body["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-        until(|| api.writes().iter().any(is_final)).await;
-        let write = api.writes().into_iter().find(is_final).unwrap();
-        let status = &write.body["status"];
+        exceed_size_limit(folder.path());
+        let status = final_status(&api).await;
         assert_eq!((status["phase"].as_str(), status["reason"].as_str()), (Some(phase), reason));
     }
 }
@@ -242,4 +257,19 @@ async fn disk_pressure_removes_the_containers_of_pods_that_have_ended() {
     options.real = Some(real);
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
     until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
+}
+
+/// Writes 1 MiB to the emptyDir `e` of the pod `p`.
+fn exceed_size_limit(folder: &std::path::Path) {
+    let empty_dir = crate::volumes::volume_folder(folder, "p", "empty-dir", "e");
+    std::fs::create_dir_all(&empty_dir).unwrap();
+    std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();
+}
+
+/// Waits for the status with which a pod ends.
+async fn final_status(api: &FakeApi) -> serde_json::Value {
+    let is_final = |write: &Write| matches!(write.body["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    until(|| api.writes().iter().any(is_final)).await;
+    let write = api.writes().into_iter().find(is_final).unwrap();
+    write.body["status"].clone()
 }

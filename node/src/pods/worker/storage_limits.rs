@@ -4,7 +4,8 @@
 use super::Shared;
 use crate::container_setup::usage;
 use crate::pods::observed::Observed;
-use crate::pods::plan::{self, PodFailure};
+use crate::pods::plan::{self, Health, PodFailure};
+use k8s_openapi::api::core::v1::Pod;
 use std::time::Duration;
 
 /// Time between two measurements of a pod, as in the kubelet's eviction manager.
@@ -22,13 +23,13 @@ pub(super) async fn enforce(shared: &Shared, uid: &str) {
     while let Some(pod) = limited_pod() {
         let mut pause = PERIOD;
         match Observed::read(shared.runtime.as_ref(), uid).await {
-            Ok(observed) if is_running(&observed) => {
+            Ok(observed) if is_active(&pod, &observed) => {
                 let (used, took) = setup.measure_running(&pod, &observed, &shared.runtime).await;
                 pause = pause.max(took * PAUSE_FACTOR);
                 if let Some(message) = usage::eviction_message(&pod, &used) {
                     // A pod that has ended or was evicted during the measurement keeps that result.
                     let newest = Observed::read(shared.runtime.as_ref(), uid).await;
-                    if newest.as_ref().is_ok_and(is_running) && limited_pod().is_some() {
+                    if limited_pod().zip(newest.ok()).is_some_and(|(pod, newest)| is_active(&pod, &newest)) {
                         return shared.roster.terminate(uid, PodFailure::storage_limit(message)).await;
                     }
                 }
@@ -43,6 +44,11 @@ pub(super) async fn enforce(shared: &Shared, uid: &str) {
     }
 }
 
-fn is_running(observed: &Observed) -> bool {
-    observed.running().next().is_some()
+/// True if a container runs, or if one has run and the pod waits for the next one.
+fn is_active(pod: &Pod, observed: &Observed) -> bool {
+    let is_ending = plan::is_terminal(pod)
+        || pod.metadata.deletion_timestamp.is_some()
+        || pod.spec.as_ref().is_none_or(|spec| plan::is_done(spec, observed, &Health::default()));
+    let has_started = observed.sandbox().is_some() && !observed.containers.is_empty();
+    observed.running().next().is_some() || (has_started && !is_ending)
 }
