@@ -3,6 +3,8 @@
 //! UDP has no end of a connection: a client that keeps sending from one port would never get another backend. The messages are
 //! those of `linux/netfilter/nfnetlink_conntrack.h`.
 
+pub(crate) mod sysctls;
+
 use crate::route::{Family, Protocol};
 use crate::table::RouteChange;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};

@@ -6,7 +6,7 @@ use crate::plan::{Plan, plan};
 use crate::route::{Frontend, Origin, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
-use crate::{Mode, Options, affinity, cost, host, metrics};
+use crate::{Mode, Options, affinity, conntrack, cost, host, metrics};
 use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -141,6 +141,7 @@ impl Proxy {
         if !self.options.has_foreign_cni {
             host::enable_sysctls();
         }
+        conntrack::sysctls::configure();
         self.check_routes().await;
         if self.kernel.has_lost_rules().await {
             tracing::warn!("another program has changed the rules of the service proxy; restoring them");

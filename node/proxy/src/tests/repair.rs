@@ -85,6 +85,20 @@ fn forwarding_and_bridge_filters_are_turned_on_without_a_new_pod() {
 }
 
 #[test]
+fn connections_get_the_timeouts_of_kube_proxy_unless_the_machine_has_its_own() {
+    let Some(lab) = Lab::new("timeouts") else { return };
+    let prefix = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout";
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let mut timeouts = || {
+        lab.block_on(node.proxy.check());
+        lab.shell(&format!("cat {prefix}_established {prefix}_close_wait"))
+    };
+    assert_eq!(timeouts(), "86400\n3600\n");
+    lab.shell(&format!("echo 61 > {prefix}_close_wait"));
+    assert_eq!(timeouts(), "86400\n61\n");
+}
+
+#[test]
 fn routes_of_an_earlier_run_to_deleted_networks_are_removed() {
     let Some(lab) = Lab::new("old-routes") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
