@@ -4,8 +4,8 @@
 use crate::error::StorageError;
 use crate::turns::FairSemaphore;
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use store_client::Store;
 use store_types::etcdserverpb::{RangeRequest, RangeResponse};
@@ -18,13 +18,16 @@ const READS_MAX: usize = 2;
 const CANCELLED_READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Memory for unfinished lists. Above this, clients get a 429 and retry, unless there is only one list.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Further memory for the owners whose lists need at most [`SMALL_OWNER_BYTES_MAX`], so that one owner cannot fail the lists of others.
+const RESERVE_BYTES: usize = 128 * 1024 * 1024;
+const SMALL_OWNER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The unfinished lists of all resources.
 #[derive(Debug)]
 pub(crate) struct StoreLists {
     reads: FairSemaphore,
     tasks: Mutex<JoinSet<()>>,
-    bytes: AtomicUsize,
+    bytes_by_owner: Mutex<HashMap<String, usize>>,
 }
 
 /// An unfinished list.
@@ -37,7 +40,7 @@ pub(crate) struct StoreList<'a> {
 
 impl Default for StoreLists {
     fn default() -> Self {
-        Self { reads: FairSemaphore::new(READS_MAX), tasks: Mutex::default(), bytes: AtomicUsize::new(0) }
+        Self { reads: FairSemaphore::new(READS_MAX), tasks: Mutex::default(), bytes_by_owner: Mutex::default() }
     }
 }
 
@@ -72,14 +75,23 @@ impl StoreList<'_> {
     /// Counts a page that has been read.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.bytes += bytes;
-        let all = self.lists.bytes.fetch_add(bytes, Relaxed) + bytes;
-        if all > BYTES_MAX && all > self.bytes { Err(StorageError::Busy) } else { Ok(()) }
+        let mut by_owner = self.lists.bytes_by_owner.lock();
+        *by_owner.entry(self.owner.clone()).or_default() += bytes;
+        let is_small = |bytes: &usize| *bytes <= SMALL_OWNER_BYTES_MAX;
+        let of_small: usize = by_owner.values().copied().filter(is_small).sum();
+        let is_in_reserve = is_small(&by_owner[&self.owner]) && of_small <= RESERVE_BYTES;
+        let all: usize = by_owner.values().sum();
+        if all <= BYTES_MAX || all == self.bytes || is_in_reserve { Ok(()) } else { Err(StorageError::Busy) }
     }
 }
 
 impl Drop for StoreList<'_> {
     fn drop(&mut self) {
-        self.lists.bytes.fetch_sub(self.bytes, Relaxed);
+        let mut by_owner = self.lists.bytes_by_owner.lock();
+        match by_owner.get_mut(&self.owner) {
+            Some(bytes) if *bytes > self.bytes => *bytes -= self.bytes,
+            _ => drop(by_owner.remove(&self.owner)),
+        }
     }
 }
 
@@ -90,10 +102,26 @@ mod tests {
     #[test]
     fn several_long_lists_at_the_same_time_are_rejected_but_a_single_one_is_not() {
         let lists = StoreLists::default();
-        let (mut one, mut other) = (lists.begin("a".into()), lists.begin("b".into()));
+        let (mut one, mut other) = (lists.begin("a".into()), lists.begin("a".into()));
         assert_eq!(one.add(2 * BYTES_MAX), Ok(()));
         assert_eq!(other.add(1), Err(StorageError::Busy));
         drop(one);
         assert_eq!(other.add(BYTES_MAX), Ok(()));
+    }
+
+    #[test]
+    fn long_lists_leave_a_limited_reserve_for_the_short_ones_of_other_namespaces() {
+        let lists = StoreLists::default();
+        let start = |owner: usize, bytes| {
+            let mut list = lists.begin(owner.to_string());
+            list.add(bytes).ok().map(|()| list)
+        };
+        let _long = start(0, 2 * BYTES_MAX).unwrap();
+        assert!(start(1, SMALL_OWNER_BYTES_MAX + 1).is_none());
+        let short: Vec<_> = (1..100).filter_map(|owner| start(owner, SMALL_OWNER_BYTES_MAX)).collect();
+        assert_eq!(short.len(), RESERVE_BYTES / SMALL_OWNER_BYTES_MAX);
+        drop(short);
+        let _first = start(1, SMALL_OWNER_BYTES_MAX).unwrap();
+        assert!(start(1, 1).is_none());
     }
 }

@@ -226,7 +226,7 @@ async fn a_watch_without_a_cache_reports_its_initial_objects() {
 async fn a_watch_that_bypasses_its_cache_has_the_memory_limit_of_lists() {
     let pods = pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true)).await;
     let open = || Watch::open(&pods.hub, &pods.resource, None, WatchOptions::default());
-    let mut list = pods.hub.lists.begin("other".into());
+    let mut list = pods.hub.lists.begin("/registry/pods/".into());
     list.add(1 << 30).expect("a single list has no limit");
     assert_eq!(open().await.err(), Some(StorageError::Busy));
     drop(list);
