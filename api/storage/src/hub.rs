@@ -9,7 +9,7 @@ use crate::leases::Leases;
 use crate::progress::Progress;
 use crate::resource::Resource;
 use crate::store_lists::StoreLists;
-use crate::turns::FairSemaphore;
+use crate::turns::{FairSemaphore, OwnerQueues};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use store_client::Store;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+
+/// Watches of one namespace that have a turn at the same time. With only one, many watches would start slowly on a busy server.
+const SCANS_PER_OWNER_MAX: usize = 16;
 
 /// Reads that may wait for a revision that does not exist yet. Each keeps its seats for up to 3 s, so without a limit any reader
 /// could fill its priority level.
@@ -34,6 +37,8 @@ pub(crate) struct Hub {
     pub(crate) lists: StoreLists,
     /// The queue of watches that have a costly event from the store's history.
     pub(crate) history_turns: Arc<FairSemaphore>,
+    /// The queues of watches that apply their selectors to many objects.
+    pub(crate) scan_turns: OwnerQueues<SCANS_PER_OWNER_MAX, { usize::MAX }>,
     pub(crate) encryption: Arc<Encryption>,
     pub(crate) cached_bytes: Arc<AtomicU64>,
     registry: Mutex<Registry>,
@@ -59,6 +64,7 @@ impl Hub {
             continue_key,
             lists: StoreLists::default(),
             history_turns: Arc::new(FairSemaphore::new(1)),
+            scan_turns: OwnerQueues::default(),
             encryption,
             cached_bytes: Arc::default(),
             registry: Mutex::default(),

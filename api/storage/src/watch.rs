@@ -1,5 +1,5 @@
 //! An open watch: a stream of shared [`WatchItem`]s. The connection that sends the items polls it. It has a task of its
-//! own only while a costly event from the store's history waits for a turn.
+//! own only while it waits for a turn.
 //!
 //! A watch has these states. It goes from `Live` back to `Opening` when it falls behind the window:
 //!
@@ -32,14 +32,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use timer::{Due, Timer};
+use tokio::task::JoinSet;
 
 /// Approximate number of items that one call of [`Watch::poll_batch`] returns; revisions are never split.
 const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Limit for the work between two yields of the task. Each step and each change from the cache counts once per condition of
-/// the watch's selectors.
+/// Limit for the work between two yields of the task. Each step, initial object and change from the cache counts once per condition of
+/// the watch's selectors. At the limit, the watch waits for a turn.
 const TURN_CONDITIONS_MAX: usize = 500;
 
 /// An open watch. Dropping it ends it.
@@ -57,6 +58,8 @@ pub struct Watch {
     unshared_bytes: usize,
     /// Work since the last yield; see [`TURN_CONDITIONS_MAX`].
     turn_conditions: usize,
+    /// See [`Source::wait_to_scan`].
+    next_turn: Option<JoinSet<()>>,
 }
 
 /// The watched resource and scope; shared by all states.
@@ -120,6 +123,7 @@ impl Watch {
             bookmark_due: false,
             unshared_bytes,
             turn_conditions: 0,
+            next_turn: None,
         })
     }
 
@@ -151,6 +155,10 @@ impl Watch {
             items.extend(self.ready.drain(..));
             return Poll::Ready(true);
         }
+        if let Some(turn) = &mut self.next_turn {
+            std::task::ready!(turn.poll_join_next(context));
+            self.next_turn = None;
+        }
         let before = items.len();
         self.unshared_bytes = self.state.list_bytes();
         let due = self.timer.as_mut().map_or(Due::Nothing, |timer| timer.poll(context));
@@ -167,13 +175,18 @@ impl Watch {
             if must_yield || self.turn_conditions >= TURN_CONDITIONS_MAX {
                 break;
             }
-            let goes_on = std::task::ready!(self.step(context, items));
+            let Poll::Ready(goes_on) = self.step(context, items) else {
+                self.turn_conditions = 0;
+                return Poll::Pending;
+            };
             self.turn_conditions += self.source.scope.predicate.conditions();
             if !goes_on || items.len() > before {
                 return Poll::Ready(items.len() > before);
             }
         }
-        self.turn_conditions = 0;
+        if std::mem::take(&mut self.turn_conditions) >= TURN_CONDITIONS_MAX {
+            self.next_turn = Some(self.source.wait_to_scan());
+        }
         if let State::History(history) = &mut self.state {
             self.unshared_bytes = history.end_turn();
         }
@@ -187,7 +200,10 @@ impl Watch {
             State::Ended => return Poll::Ready(false),
             State::Initial(initial) => {
                 match initial.next_batch(&self.source.scope, BATCH_ITEMS_MAX, items) {
-                    Batch::Partial => return Poll::Ready(true),
+                    Batch::Partial { visited } => {
+                        self.turn_conditions += visited * self.source.scope.predicate.conditions();
+                        return Poll::Ready(true);
+                    }
                     Batch::Last => {}
                     Batch::Released => {
                         let oldest = self.source.cache.as_ref().map_or(0, |cache| cache.revision());
@@ -333,6 +349,18 @@ impl Watch {
 }
 
 impl Source {
+    /// Starts a task that ends after a turn among the watches of the same namespace. Open watches have no seats, so thousands of them
+    /// could otherwise stay ahead of all requests in the queue of the runtime. Without a task, a watch that is not polled would keep its turn.
+    fn wait_to_scan(&self) -> JoinSet<()> {
+        let queue = self.hub.scan_turns.join(&self.scope.owner(&self.resource)).expect("the queue has no limit");
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let _turn = queue.acquire().await;
+            tokio::task::yield_now().await;
+        });
+        task
+    }
+
     /// The first state, and the revision after which events are delivered.
     async fn begin(&self, options: &WatchOptions) -> Result<(State, i64), StorageError> {
         let with_state = match options.send_initial_events {

@@ -197,11 +197,49 @@ async fn a_watch_with_a_long_selector_yields_between_batches_of_changes() {
     let selector: Vec<String> = (0..1_000).map(|label| format!("!l{label}")).collect();
     let options = WatchOptions { start, ..selecting(None, by_label(&selector.join(","))) };
     let mut watch = fixture.watch_with(options).await;
-    let (mut items, mut pauses) = (Vec::new(), 0);
+    let (mut items, mut pauses) = (Vec::new(), std::collections::BTreeSet::new());
     while items.len() < 200 {
         let polled = futures::poll!(std::future::poll_fn(|context| watch.poll_batch(context, &mut items)));
-        pauses += usize::from(polled.is_pending());
+        pauses.extend(polled.is_pending().then_some(items.len()));
         tokio::task::yield_now().await;
     }
-    assert_eq!(pauses, 199, "a single change uses up a turn");
+    assert_eq!(pauses.len(), 199, "a single change uses up a turn");
+}
+
+#[tokio::test]
+async fn only_a_few_watches_of_a_namespace_scan_before_other_tasks_run() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    const WATCHES: usize = 400;
+    let fixture = Fixture::cached();
+    fixture.pods.catch_up().await.unwrap();
+    let first = fixture.create("first").await;
+    for number in 0..300 {
+        fixture.create(&format!("p{number}")).await;
+    }
+    fixture.pods.catch_up().await.unwrap();
+    let selector: Vec<String> = (0..200).map(|label| format!("l{label}")).collect();
+    let options = selecting(first.namespace(), by_label(&selector.join(",")));
+    for start in [WatchStart::Any, WatchStart::From(first.resource_version())] {
+        let (polls, mut tasks) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
+        for _ in 0..WATCHES {
+            let (mut watch, polls) =
+                (fixture.watch_with(WatchOptions { start, ..options.clone() }).await, Arc::clone(&polls));
+            tasks.spawn(std::future::poll_fn(move |context| {
+                polls.fetch_add(1, Relaxed);
+                watch.poll_batch(context, &mut Vec::new()).map(|_| unreachable!("no object matches"))
+            }));
+        }
+        tasks.spawn(async move {
+            // A new watch scans its first objects without a turn.
+            while polls.load(Relaxed) < 3 * WATCHES {
+                tokio::task::yield_now().await;
+            }
+            let before = polls.load(Relaxed);
+            tokio::task::yield_now().await;
+            polls.load(Relaxed) - before
+        });
+        let polls_between = tasks.join_next().await.unwrap().unwrap();
+        assert!(polls_between < WATCHES / 4, "{start:?}: {polls_between}");
+    }
 }
