@@ -3,6 +3,7 @@
 //! The end of the body is too early for that: HTTP/2 buffers the frames for which the client's flow-control window is too
 //! small.
 
+use crate::http::shared_frames::Share;
 use crate::http::usage::{Running, Usage};
 use ::http::HeaderMap;
 use bytes::Bytes;
@@ -68,10 +69,15 @@ impl Delivery {
     /// Counts the next frame. The returned bytes are the same.
     pub(crate) fn count(&mut self, bytes: Bytes) -> Bytes {
         let is_long_running = self.response.unread.is_none();
-        self.response.usage().hold(bytes.len());
+        let is_shared = is_long_running && !bytes.is_unique();
+        let share =
+            (is_shared && bytes.len() >= FOLLOWED_BYTES_MIN).then(|| Share::new(self.response.usage(), bytes.clone()));
+        if share.is_none() {
+            self.response.usage().hold(bytes.len());
+        }
         // Empty frames are followed, because flow control does not limit their number.
         let is_small = (1..FOLLOWED_BYTES_MIN).contains(&bytes.len());
-        if is_long_running && is_small && !bytes.is_unique() && self.response.usage().blocked().is_none() {
+        if is_shared && is_small && self.response.usage().blocked().is_none() {
             self.latest_bytes = bytes.len();
             return bytes;
         }
@@ -79,7 +85,7 @@ impl Delivery {
             self.latest_bytes = bytes.len();
         }
         self.response.unsent_frames.hold();
-        Bytes::from_owner(Followed { bytes, response: Arc::clone(&self.response) })
+        Bytes::from_owner(Followed { bytes, share, response: Arc::clone(&self.response) })
     }
 }
 
@@ -109,6 +115,8 @@ impl Drop for Response {
 /// A frame that counts as memory until it is dropped.
 struct Followed {
     bytes: Bytes,
+    /// `None` if the frame counts in full.
+    share: Option<Arc<Share>>,
     response: Arc<Response>,
 }
 
@@ -120,7 +128,9 @@ impl AsRef<[u8]> for Followed {
 
 impl Drop for Followed {
     fn drop(&mut self) {
-        self.response.usage().release(self.bytes.len());
+        if self.share.is_none() {
+            self.response.usage().release(self.bytes.len());
+        }
         self.response.unsent_frames.release();
     }
 }
@@ -161,13 +171,25 @@ mod tests {
         let large = Bytes::from(vec![0; FOLLOWED_BYTES_MIN]);
         let shared_and_large = delivery.count(large.clone());
         delivery.proceed();
-        assert_eq!(usage.held_bytes(), 100 + FOLLOWED_BYTES_MIN);
+        assert_eq!(usage.memory_bytes(), 100 + FOLLOWED_BYTES_MIN);
         drop((own, shared_and_large));
         let latest = delivery.count(event.clone());
         assert_eq!(usage.held_bytes(), 10);
         drop(delivery);
         assert_eq!((usage.held_bytes(), usage.running()), (0, 0));
         drop((shared, latest));
+    }
+
+    #[tokio::test]
+    async fn a_large_event_is_divided_among_the_connections_that_have_not_sent_it() {
+        let (usages, event) = ([(); 2].map(|()| Arc::new(Usage::default())), Bytes::from(vec![0; 100_000]));
+        let counted = || usages.each_ref().map(|usage| usage.memory_bytes());
+        let [first, second] = usages.each_ref().map(|usage| Delivery::new(usage.begin(), true, 0).count(event.clone()));
+        assert_eq!(counted(), [50_000, 50_000]);
+        drop(first);
+        assert_eq!(counted(), [0, 100_000]);
+        drop(second);
+        assert_eq!(counted(), [0, 0]);
     }
 
     #[tokio::test]

@@ -1,0 +1,49 @@
+//! Divides the memory of a watch event among the responses that have not yet sent it.
+//!
+//! If it counted in full for each, one large object with many watchers would make the server close their connections.
+
+use crate::http::body::Kept;
+use crate::http::usage::Usage;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Address and length of a frame.
+type Buffer = (usize, usize);
+
+/// The number of [`Share`]s of each buffer.
+static SHARES: Mutex<BTreeMap<Buffer, usize>> = Mutex::new(BTreeMap::new());
+
+/// One response's part of a frame. It keeps the frame, so that no other one gets its address.
+pub(super) struct Share(Bytes);
+
+impl Share {
+    /// Counts for the connection until the result is dropped.
+    pub(super) fn new(connection: &Usage, frame: Bytes) -> Arc<Self> {
+        let share = Arc::new(Self(frame));
+        *SHARES.lock().entry(share.buffer()).or_default() += 1;
+        connection.keep(Arc::<Self>::downgrade(&share));
+        share
+    }
+
+    fn buffer(&self) -> Buffer {
+        (self.0.as_ptr().addr(), self.0.len())
+    }
+}
+
+impl Kept for Share {
+    fn kept_bytes(&self) -> usize {
+        self.0.len() / SHARES.lock()[&self.buffer()]
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut shares = SHARES.lock();
+        match shares.get_mut(&self.buffer()) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(shares.remove(&self.buffer())),
+        }
+    }
+}
