@@ -72,15 +72,19 @@ impl Record {
         if_present(parsed).map_err(|error| io::Error::other(format!("failed to read {}: {error}", path.display())))
     }
 
+    /// Creates the record. In an existing one, only `is_attached` changes.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
         let folder = root.join(self.folder());
         let (path, new) = (folder.join(FILE), folder.join(FILE).with_extension("new"));
-        if path.exists() {
+        let (is_new, outdated) = (!path.exists(), Self { is_attached: !self.is_attached, ..self.clone() });
+        if !is_new && Self::read(&path).ok().flatten() != Some(outdated) {
             return Ok(());
         }
         blocking_in_place(|| {
-            fs::create_dir_all(&folder)?;
-            self.set_unpublished(root, true)?;
+            if is_new {
+                fs::create_dir_all(&folder)?;
+                self.set_unpublished(root, true)?;
+            }
             let mut file = File::create(&new)?;
             file.write_all(&serde_json::to_vec(self)?)?;
             file.sync_all()?;

@@ -76,15 +76,17 @@ impl Csi {
 
     async fn write_record(&self, record: &Record) -> Result<(), String> {
         let name = record.unique_name();
-        // A CSIDriver with `attachRequired: false` can appear while the pod waits for an attachment. The volume must then leave
-        // `volumesInUse`, so that the controller can delete the VolumeAttachment.
-        let is_outdated =
-            !record.is_attached && self.in_use.borrow().contains(&name) && record.is_unpublished(&self.root);
-        if is_outdated {
-            record.remove(&self.root).map_err(shown)?;
+        if record.is_attached || !self.in_use.borrow().contains(&name) {
+            return record.write(&self.root).map_err(shown);
         }
-        record.write(&self.root).map_err(shown)?;
-        if is_outdated && !self.records_of_volume(record).await?.iter().any(|other| other.is_attached) {
+        // The CSIDriver now has `attachRequired: false`. If pods only waited for the attachment, the volume leaves `volumesInUse`, so
+        // that the controller can delete the VolumeAttachment. If the attachment is in use, this record keeps it, too.
+        let records = self.records_of_volume(record).await?;
+        // A record without an attachment shows that the volume was not yet staged when the CSIDriver changed.
+        let is_staged = record.may_be_staged(&self.root) && records.iter().all(|other| other.is_attached);
+        let is_published = records.iter().any(|other| other.is_attached && !other.is_unpublished(&self.root));
+        Record { is_attached: is_staged || is_published, ..record.clone() }.write(&self.root).map_err(shown)?;
+        if !self.records_of_volume(record).await?.iter().any(|other| other.is_attached) {
             self.in_use.send_if_modified(|names| names.remove(&name));
         }
         Ok(())

@@ -68,3 +68,43 @@ async fn a_volume_is_unstaged_if_the_pods_are_on_another_file_system() {
     node.release("a").await;
     assert_released(&node);
 }
+
+#[tokio::test]
+async fn a_volume_stays_in_use_until_it_is_unstaged_although_its_driver_stops_attaching() {
+    for earlier_pod in ["is gone", "is staged", "is published"] {
+        let (root, volume) = (tempfile::tempdir().unwrap(), persistent(Value::Null));
+        let node = Node::start(root.path(), json!({})).await;
+        if earlier_pod == "is staged" {
+            node.failures.lock().insert("NodePublishVolume", Code::Internal);
+        }
+        assert_eq!(node.csi.set_up(&pod("a"), "v", &volume, false).await.is_err(), earlier_pod == "is staged");
+        drop(node);
+
+        let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+        node.failures.lock().insert("NodeUnstageVolume", Code::Internal);
+        if earlier_pod == "is gone" {
+            node.csi.tear_down("a").await.unwrap();
+        } else {
+            node.csi.set_up(&pod("a"), "v", &volume, false).await.unwrap();
+        }
+        node.csi.set_up(&pod("b"), "v", &volume, false).await.unwrap();
+        node.release("a").await;
+        assert!(node.csi.in_use().borrow().contains(IN_USE), "{earlier_pod}");
+        let restarted = Csi::new(node.api.client(), root.path().to_owned(), "n1".into());
+        assert!(restarted.in_use().borrow().contains(IN_USE), "{earlier_pod}");
+        node.failures.lock().clear();
+        node.release("b").await;
+        assert_released(&node);
+    }
+}
+
+#[tokio::test]
+async fn a_new_agent_reports_a_volume_whose_driver_has_started_to_attach() {
+    let root = tempfile::tempdir().unwrap();
+    for is_required in [false, true] {
+        let node = Node::start(root.path(), json!({"attachRequired": is_required})).await;
+        node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+        let restarted = Csi::new(node.api.client(), root.path().to_owned(), "n1".into());
+        assert_eq!(restarted.in_use().borrow().contains(IN_USE), is_required);
+    }
+}
