@@ -57,7 +57,11 @@ pub(crate) struct Csi {
 
 impl Csi {
     pub(crate) fn new(client: Client, root: PathBuf, node_name: String) -> Self {
-        let [of_pods, staged] = [Record::of_node(&root), Record::of_staging(&root)].map(|records| {
+        let of_pods = Record::of_node(&root);
+        if of_pods.iter().all(Result::is_ok) {
+            record::remove_unused_staging(&root, of_pods.iter().flatten());
+        }
+        let [of_pods, staged] = [of_pods, Record::of_staging(&root)].map(|records| {
             records.into_iter().filter_map(|record| {
                 record.inspect_err(|error| tracing::warn!(%error, "failed to list some CSI volumes in use")).ok()
             })

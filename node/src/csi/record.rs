@@ -4,6 +4,7 @@ use crate::tasks::blocking_in_place;
 use crate::volumes::{pod_folder, volume_folder};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ const FILE: &str = "vol_data.json";
 const UNPUBLISHED: &str = "unpublished";
 const TARGET: &str = "mount";
 const STAGING: &str = "plugins/kubernetes.io/csi";
+const STAGING_TARGET: &str = "globalmount";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -147,11 +149,23 @@ impl Record {
 
     /// The path at which the volume is staged for all of its pods, relative to the agent's folder.
     pub(super) fn staging(&self) -> PathBuf {
-        Path::new(STAGING).join(&self.driver).join(hash(&[&self.handle])).join("globalmount")
+        Path::new(STAGING).join(&self.driver).join(hash(&[&self.handle])).join(STAGING_TARGET)
     }
 
     fn folder(&self) -> PathBuf {
         volume_folder(Path::new(""), &self.pod_uid, KIND, &self.name)
+    }
+}
+
+/// Removes the empty staging folders that none of the records of all pods names. A crash at the end of unstaging leaves such a folder,
+/// and its volume would count as staged.
+pub(super) fn remove_unused_staging<'a>(root: &Path, records: impl Iterator<Item = &'a Record>) {
+    let used: BTreeSet<PathBuf> = records.map(|record| root.join(record.staging())).collect();
+    let children = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    for folder in children(root.join(STAGING)).flat_map(children) {
+        if !used.contains(&folder.join(STAGING_TARGET)) {
+            drop(fs::remove_dir(folder));
+        }
     }
 }
 

@@ -48,6 +48,8 @@ impl Csi {
         if record.may_be_staged(&self.root) && self.driver(&record.driver)?.can(Ability::Stage) {
             self.undo("NodeUnstageVolume", record, &record.staging()).await?;
         }
+        // The mount point is removed first, so that a crash leaves either the record or an empty folder.
+        record.remove_staging(&self.root);
         record.remove_from_staging(&self.root).map_err(shown)?;
         record.remove_staging(&self.root);
         Ok(())

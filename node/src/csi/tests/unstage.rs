@@ -108,3 +108,32 @@ async fn a_new_agent_reports_a_volume_whose_driver_has_started_to_attach() {
         assert_eq!(restarted.in_use().borrow().contains(IN_USE), is_required);
     }
 }
+
+/// Writes the record and the staging folder of a volume that is not published.
+fn staged_record(root: &Path, uid: &str) -> Record {
+    let record =
+        Record { pod_uid: uid.into(), name: "v".into(), driver: "disks".into(), handle: "h".into(), is_attached: true };
+    record.write(root).unwrap();
+    fs::create_dir_all(root.join(record.staging())).unwrap();
+    record
+}
+
+#[tokio::test]
+async fn a_crash_after_unstaging_does_not_leave_the_volume_marked_as_staged() {
+    for (stored, has_mount_point, is_staged) in
+        [("valid", false, true), ("damaged", false, true), ("removed", true, true), ("removed", false, false)]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, record) = (folder.path(), staged_record(folder.path(), "a"));
+        if !has_mount_point {
+            fs::remove_dir(root.join(record.staging())).unwrap();
+        }
+        match stored {
+            "damaged" => fs::write(root.join(record.target()).with_file_name("vol_data.json"), "").unwrap(),
+            "removed" => record.remove(root).unwrap(),
+            _ => {}
+        }
+        Csi::new(FakeApi::new([]).client(), root.to_owned(), "n1".into());
+        assert_eq!(record.may_be_staged(root), is_staged, "{stored} {has_mount_point}");
+    }
+}
