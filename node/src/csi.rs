@@ -35,6 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{OwnedMutexGuard, watch};
+use unstage::Pending;
 
 pub(crate) use record::published_path;
 pub(crate) use volume::Volume;
@@ -52,7 +53,7 @@ pub(crate) struct Csi {
     /// under the lock of its volume.
     in_use: watch::Sender<BTreeSet<String>>,
     /// The records in staging folders, by unique name. An entry changes only under the lock of its volume.
-    to_unstage: watch::Sender<BTreeMap<String, Record>>,
+    to_unstage: watch::Sender<BTreeMap<String, Pending>>,
 }
 
 impl Csi {
@@ -66,10 +67,11 @@ impl Csi {
                 record.inspect_err(|error| tracing::warn!(%error, "failed to list some CSI volumes in use")).ok()
             })
         });
-        let staged: BTreeMap<_, _> = staged.map(|record| (record.unique_name(), record)).collect();
-        let attached = of_pods.chain(staged.values().cloned()).filter(|record| record.is_attached);
+        let staged: Vec<Record> = staged.collect();
+        let attached = of_pods.chain(staged.iter().cloned()).filter(|record| record.is_attached);
         let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
-        let to_unstage = watch::Sender::new(staged);
+        let pending = staged.into_iter().map(|record| (record.unique_name(), Pending::new(record)));
+        let to_unstage = watch::Sender::new(pending.collect());
         Self { client, root, node_name, drivers: watch::Sender::default(), locks: Locks::default(), in_use, to_unstage }
     }
 

@@ -76,7 +76,7 @@ async fn follow(shared: &Shared, stages: &[Stage]) -> io::Result<Infallible> {
     }
 }
 
-/// Stops the pods stage by stage. Each stage also waits until all CSI volumes without a pod are unstaged, because the next one
+/// Stops the pods stage by stage. Each stage also waits for the unstaging of CSI volumes without a pod, because the next one
 /// can stop their driver.
 async fn stop_pods<F: Future>(roster: &Roster, stages: &[Stage], until_unstaged: impl Fn() -> F) {
     for (index, stage) in stages.iter().enumerate() {

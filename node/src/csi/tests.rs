@@ -125,7 +125,8 @@ impl Node {
     }
 
     async fn until_unstaged(&self) {
-        tokio::time::timeout(WAIT_MAX, self.csi.until_unstaged()).await.unwrap();
+        let mut pending = self.csi.to_unstage.subscribe();
+        tokio::time::timeout(WAIT_MAX, pending.wait_for(BTreeMap::is_empty)).await.unwrap().unwrap();
     }
 
     fn last<M: Message + Default>(&self) -> M {

@@ -137,3 +137,36 @@ async fn a_crash_after_unstaging_does_not_leave_the_volume_marked_as_staged() {
         assert_eq!(record.may_be_staged(root), is_staged, "{stored} {has_mount_point}");
     }
 }
+
+/// Releases a staged volume on a node without drivers, where each attempt to unstage it fails.
+async fn release_without_driver(root: &Path) -> (Arc<Csi>, JoinSet<()>) {
+    staged_record(root, "a");
+    let csi = Arc::new(Csi::new(FakeApi::new([]).client(), root.to_owned(), "n1".into()));
+    let (mut tasks, background) = (JoinSet::new(), Arc::clone(&csi));
+    tasks.spawn(async move { background.unstage_volumes().await });
+    csi.tear_down("a").await.unwrap();
+    (csi, tasks)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_only_for_the_first_retries_of_unstaging() {
+    let root = tempfile::tempdir().unwrap();
+    let (csi, _tasks) = release_without_driver(root.path()).await;
+    for (seconds, has_ended) in [(2, false), (5, true), (0, true)] {
+        let waited = tokio::time::timeout(Duration::from_secs(seconds), csi.until_unstaged()).await;
+        assert_eq!(waited.is_ok(), has_ended, "{seconds}");
+    }
+    assert!(csi.in_use().borrow().contains(IN_USE));
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_release_of_a_volume_resets_the_back_off() {
+    let root = tempfile::tempdir().unwrap();
+    let (csi, _tasks) = release_without_driver(root.path()).await;
+    let mut in_use = csi.in_use();
+    tokio::time::timeout(Duration::from_secs(300), in_use.wait_for(BTreeSet::is_empty)).await.unwrap_err();
+    csi.drivers.send_modify(|all| all.extend([("disks".into(), Arc::default())]));
+    staged_record(root.path(), "b");
+    csi.tear_down("b").await.unwrap();
+    tokio::time::timeout(Duration::from_secs(1), in_use.wait_for(BTreeSet::is_empty)).await.unwrap().unwrap();
+}
