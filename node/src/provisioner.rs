@@ -114,11 +114,15 @@ impl Provisioner {
         let path = root.as_deref().unwrap_or(Path::new(SIMULATED)).join(&name);
         let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
         let made = match plan::volume(claim, policy, node, &path) {
-            Ok(volume) => self.make(root.as_deref(), &path).await.map(|()| volume).map_err(|error| error.to_string()),
+            Ok(volume) => self
+                .make(root.as_deref(), &path)
+                .await
+                .map(|is_new| (volume, is_new))
+                .map_err(|error| error.to_string()),
             Err(error) => Err(error),
         };
-        let volume = match made {
-            Ok(volume) => volume,
+        let (volume, is_new) = match made {
+            Ok(made) => made,
             Err(error) => {
                 let class = class.metadata.name.unwrap_or_default();
                 let message = format!("failed to provision volume with StorageClass {class:?}: {error}");
@@ -134,27 +138,35 @@ impl Provisioner {
                 self.recorder.event(claim, Level::Normal, "ProvisioningSucceeded", message);
                 Ok(Next::Wait)
             }
-            Err(kube::Error::Api(status)) if status.code == 409 => Ok(Next::Wait),
-            Err(error) => {
-                // The empty folder would remain if the claim is deleted before the next attempt. But the volume may exist: after
-                // a timeout, for example, or from an earlier attempt.
-                let is_rejected = matches!(&error, kube::Error::Api(status) if (400..500).contains(&status.code));
-                if root.is_some() && is_rejected && matches!(volumes.get_opt(&name).await, Ok(None)) {
+            Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
+                // Nothing else removes a folder without a volume. The volume may exist from an earlier attempt, or on another node,
+                // because the owner of a claim can change the selected node. An older folder can be from before a renaming of this node.
+                let is_conflict = status.code == 409;
+                let is_unused = |stored: Option<PersistentVolume>| {
+                    stored.is_none_or(|stored| is_new && node_of_volume(&stored).is_some_and(|owner| owner != node))
+                };
+                if root.is_some() && (is_new || !is_conflict) && volumes.get_opt(&name).await.is_ok_and(is_unused) {
+                    // Fails unless the folder is empty.
                     let _ = fs::remove_dir(&path);
                 }
-                Err(error)
+                if is_conflict { Ok(Next::Wait) } else { Err(kube::Error::Api(status)) }
             }
+            // The folder stays, since the volume may still be stored.
+            Err(error) => Err(error),
         }
     }
 
-    async fn make(&self, root: Option<&Path>, path: &Path) -> io::Result<()> {
-        let Some(root) = root.map(Path::to_owned) else { return Ok(()) };
+    /// Creates the folder of a volume. Returns true if it is new.
+    async fn make(&self, root: Option<&Path>, path: &Path) -> io::Result<bool> {
+        let Some(root) = root.map(Path::to_owned) else { return Ok(false) };
         let path = path.to_owned();
         let made = tokio::task::spawn_blocking(move || {
             fs::DirBuilder::new().recursive(true).mode(ROOT_MODE).create(root)?;
+            let is_new = !path.try_exists()?;
             make_folder(&path, VOLUME_MODE, None)?;
             // Nothing creates the folder again once the volume object exists. `root` may be new too, so its parent is included.
-            path.ancestors().take(3).try_for_each(|folder| fs::File::open(folder)?.sync_all())
+            path.ancestors().take(3).try_for_each(|folder| fs::File::open(folder)?.sync_all())?;
+            Ok(is_new)
         });
         made.await.map_err(io::Error::other)?
     }
@@ -281,6 +293,23 @@ mod tests {
             let (outcome, has_folder) = provision(Client::new(failing, "default")).await;
             assert!(matches!(outcome, Err(kube::Error::Api(status)) if status.code == code), "{code}");
             assert_eq!((server.get(VOLUME).is_some(), has_folder), (is_stored, is_kept), "{code}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_folder_is_removed_if_another_node_has_the_volume() {
+        for (node, is_old, is_kept) in [("n1", false, true), ("n2", true, true), ("n2", false, false)] {
+            let root = tempfile::tempdir().unwrap();
+            let path = root.path().join("pvc-u1");
+            if is_old {
+                fs::create_dir(&path).unwrap();
+            }
+            let claim = json!({"metadata": {"uid": "u1"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}});
+            let volume = plan::volume(&serde_json::from_value(claim).unwrap(), "Delete", node, &path).unwrap();
+            let class = json!({"metadata": {"name": "c"}, "provisioner": NAME});
+            let server = Server::with([(CLASS, class), (VOLUME, volume)]);
+            let (outcome, has_folder) = provision_in(root.path(), server.client()).await;
+            assert_eq!((outcome.unwrap(), has_folder), (Next::Wait, is_kept), "{node} {is_old}");
         }
     }
 
