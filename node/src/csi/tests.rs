@@ -84,9 +84,12 @@ struct Node {
 impl Node {
     /// Starts the driver and the registration, and waits for the CSINode.
     async fn start(root: &Path, rules: Value) -> Self {
+        Self::with_attachment(root, rules, json!({"attached": true, "attachmentMetadata": {"lun": "4"}})).await
+    }
+
+    async fn with_attachment(root: &Path, rules: Value, attached: Value) -> Self {
         let status = json!({"volumesInUse": [IN_USE], "volumesAttached": [{"name": IN_USE}]});
         let attachment = format!("csi-{}", record::hash(&["hdisksn1"]));
-        let attached = json!({"attached": true, "attachmentMetadata": {"lun": "4"}});
         let api = FakeApi::new([
             ("nodes", json!({"metadata": {"name": "n1"}, "status": status})),
             ("csinodes", json!({"metadata": {"name": "n1"}, "spec": {"drivers": entries(3)}})),
@@ -387,4 +390,21 @@ async fn the_limit_of_volumes_is_updated_without_removing_the_driver() {
     let lists: Vec<_> =
         node.api.writes().iter().filter_map(|write| write.body["spec"].get("drivers").cloned()).collect();
     assert_eq!(lists, [3, 2, 5].map(entries));
+}
+
+#[tokio::test]
+async fn an_attachment_that_exceeds_the_limit_updates_it() {
+    let root = tempfile::tempdir().unwrap();
+    let status = json!({"attached": false, "attachError": {"errorCode": Code::ResourceExhausted as i32}});
+    let node = Node::with_attachment(root.path(), json!({"nodeAllocatableUpdatePeriodSeconds": 3600}), status).await;
+    let (pod, volume, mut in_use) = (pod("a"), persistent(Value::Null), node.csi.in_use());
+    tokio::select! {
+        biased;
+        _ = in_use.changed() => {}
+        outcome = node.csi.set_up(&pod, "v", &volume, false) => panic!("{outcome:?}"),
+    }
+    *node.limit.lock() = 2;
+    assert_eq!(node.csi.check_limits("a").await.as_deref(), Some("v"));
+    let written = node.api.until(|write| (write.body["spec"]["drivers"] == entries(2)).then_some(()));
+    tokio::time::timeout(WAIT_MAX, written).await.unwrap();
 }

@@ -1,6 +1,7 @@
 //! Updates and removal of the volumes of pods.
 
 use super::*;
+use sha2::{Digest, Sha256};
 
 #[tokio::test(start_paused = true)]
 async fn the_volumes_of_a_running_pod_are_updated_after_a_restart_of_the_agent() {
@@ -61,4 +62,43 @@ async fn a_deletion_interrupts_work_in_volumes_that_hangs() {
     delete(&mut pod);
     api.change("pods", pod);
     assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_fails_if_its_attachment_keeps_exceeding_the_limit_of_the_node() {
+    use tonic::Code::{Internal, ResourceExhausted};
+    for (period, code, fails) in
+        [(None, ResourceExhausted, false), (Some(10), Internal, false), (Some(10), ResourceExhausted, true)]
+    {
+        let (folder, mut pod) = (tempfile::tempdir().unwrap(), pod("p"));
+        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+        // A driver on a socket does not work with the paused clock, so the test writes the record of the waiting volume.
+        let record =
+            json!({"podUID": "p", "specVolID": "v", "driverName": "d", "volumeHandle": "h", "attachRequired": true});
+        let volume = folder.path().join("pods/p/volumes/kubernetes.io~csi/v");
+        std::fs::create_dir_all(&volume).unwrap();
+        std::fs::write(volume.join("vol_data.json"), record.to_string()).unwrap();
+        let name = format!("csi-{:x}", Sha256::digest("hdn1"));
+        let status = json!({"attached": false, "attachError": {"errorCode": code as i32}});
+        let api = FakeApi::new([
+            ("nodes", node()),
+            ("pods", pod),
+            ("csidrivers", json!({"metadata": {"name": "d"}, "spec": {"nodeAllocatableUpdatePeriodSeconds": period}})),
+            ("volumeattachments", json!({"metadata": {"name": name}, "status": status})),
+        ]);
+        let (runtime, supervisor) = (Arc::new(FaultyRuntime::new()), Supervisor::new());
+        start(api.client(), options(folder.path()).0, runtime, Duration::ZERO, &supervisor).await.unwrap();
+        for expected in [None, fails.then(|| json!("VolumeAttachmentLimitExceeded"))] {
+            let failed = api.until(|write| {
+                (write.body["status"]["phase"] == "Failed").then(|| write.body["status"]["reason"].clone())
+            });
+            assert_eq!(
+                tokio::time::timeout(Duration::from_secs(100), failed).await.ok(),
+                expected,
+                "{period:?} {code:?}"
+            );
+        }
+        supervisor.shut_down();
+    }
 }

@@ -5,6 +5,7 @@ use crate::container_setup::fields::find;
 use crate::container_setup::storage;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::Plan;
+use crate::pods::unsupported::Rejection;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 const LAST_WORK_MAX: Duration = Duration::from_secs(2);
 /// Time between two events about volumes that are still being set up, as in the kubelet.
 const SLOW_EVENT_PERIOD: Duration = Duration::from_secs(2 * 60);
+/// Time before a pod fails if the node cannot attach more volumes (kubelet: `podAttachAndMountTimeout`). Others may be detached meanwhile.
+const ATTACHMENT_WAIT: Duration = Duration::from_secs(123);
 
 impl Worker {
     /// As [`Self::unless_ending`], for work in the pod's volumes. It can hang for any time, for example on an NFS server.
@@ -57,8 +60,24 @@ impl Worker {
         }
         if !self.volumes.is_made() {
             self.report(pod, observed, plan, now).await?;
+            self.reject_if_over_limit(pod, observed).await?;
         }
         Ok(self.volumes.is_made())
+    }
+
+    /// Fails a waiting pod if the node cannot attach more volumes, so that its controller replaces it.
+    async fn reject_if_over_limit(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        let is_overdue = observed.is_stopped()
+            && self.volume_error.as_ref().is_some_and(|(_, since)| since.elapsed() >= ATTACHMENT_WAIT);
+        let Some(setup) = self.shared.setup.as_ref().filter(|_| is_overdue) else { return Ok(()) };
+        if let Some(name) = self.unless_ending(Box::pin(setup.csi.check_limits(uid(pod)))).await? {
+            let message =
+                format!("Node has reached its volume attachment limit, rejecting pod. unattached volumes=[{name}]");
+            self.health.rejection = Some(Rejection::new("VolumeAttachmentLimitExceeded", message));
+            // Resets the back-off. The short wait that remains lets the new limit reach the CSINode before the pod is replaced.
+            self.volume_error = None;
+        }
+        Ok(())
     }
 
     async fn report_slow_volumes(&self, pod: &Pod) -> Infallible {
