@@ -212,7 +212,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
         advertise,
         openapi_turn: Arc::default(),
         openapi_user_turns: Turns::default(),
-        compressed_segments: Arc::default(),
+        compressor: Arc::default(),
         handlers: Handlers::new(
             Arc::clone(&registry),
             Arc::clone(&tokens),

@@ -6,11 +6,13 @@
 mod cache;
 mod gzip;
 
+use crate::auth::UserInfo;
 use crate::filters::request_info::Verb;
 use crate::http::Body;
+use crate::outbound::turns::Turns;
 use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderValue, VARY};
 use ::http::{Response, StatusCode};
-pub(crate) use cache::SegmentCache;
+use cache::SegmentCache;
 use gzip::Gzip;
 use std::sync::Arc;
 
@@ -19,6 +21,16 @@ pub const COMPRESSED_BYTES_MIN: u64 = 128 * 1024;
 /// Approximate memory of an encoder. Segments are not added: a list waits for its client only between them, when it has neither an
 /// uncompressed segment nor an encoder.
 const ENCODER_BYTES: usize = 320 * 1024;
+/// Frames of one user that are compressed at the same time. Most responses have no seats by then, so only this limits their CPU time
+/// and the memory of their segments.
+const USER_FRAMES_MAX: usize = 8;
+
+/// The state that all compressed responses share.
+#[derive(Default)]
+pub(crate) struct Compressor {
+    pub(crate) cache: SegmentCache,
+    turns: Turns<USER_FRAMES_MAX, { usize::MAX }>,
+}
 
 /// True if the headers of the request accept gzip.
 pub fn wanted(request: &HeaderMap) -> bool {
@@ -31,7 +43,13 @@ pub fn wanted(request: &HeaderMap) -> bool {
 }
 
 /// Compresses the response to a get or list if it is large enough.
-pub(crate) fn apply(wanted: bool, verb: Verb, response: Response<Body>, cache: &Arc<SegmentCache>) -> Response<Body> {
+pub(crate) fn apply(
+    wanted: bool,
+    verb: Verb,
+    response: Response<Body>,
+    compressor: &Arc<Compressor>,
+    user: &Arc<UserInfo>,
+) -> Response<Body> {
     let long_enough = http_body::Body::size_hint(response.body()).lower() >= COMPRESSED_BYTES_MIN;
     if !wanted
         || !long_enough
@@ -47,9 +65,9 @@ pub(crate) fn apply(wanted: bool, verb: Verb, response: Response<Body>, cache: &
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     let bytes = body.occupied_bytes() + ENCODER_BYTES;
-    let gzip = Gzip::new(body, Arc::clone(cache));
+    let gzip = Gzip::new(body, Arc::clone(compressor), Arc::clone(user));
     let kept = Some(gzip.kept());
-    Response::from_parts(head, Body::boxed(gzip).occupying(bytes).keeping(kept))
+    Response::from_parts(head, Body::boxed(gzip.into_body()).occupying(bytes).keeping(kept))
 }
 
 #[cfg(test)]
@@ -65,7 +83,11 @@ mod tests {
     use std::task::{Context, Poll};
 
     fn respond(verb: Verb, body: Body) -> Response<Body> {
-        apply(true, verb, Response::new(body), &Arc::default())
+        apply(true, verb, Response::new(body), &Arc::default(), &user())
+    }
+
+    fn user() -> Arc<UserInfo> {
+        Arc::new(UserInfo::new("jane", ["dev"]))
     }
 
     struct Pieces(std::vec::IntoIter<Bytes>);
@@ -127,15 +149,36 @@ mod tests {
         assert!(64 * bytes < crate::http::connection::UNREAD_BYTES_MAX, "{bytes}");
     }
 
-    #[test]
-    fn a_response_that_compresses_well_lets_others_run() {
+    #[tokio::test]
+    async fn a_response_that_compresses_well_lets_others_run() {
         const STEPS: usize = 64;
         let mut body = respond(Verb::List, Body::full(vec![b'x'; STEPS * STEP_BYTES])).into_body();
-        let (mut cx, mut polls) = (Context::from_waker(std::task::Waker::noop()), 0);
-        while !matches!(http_body::Body::poll_frame(Pin::new(&mut body), &mut cx), Poll::Ready(None)) {
-            polls += 1;
+        let mut runs = 0;
+        while futures::poll!(body.frame()).is_pending() {
+            tokio::task::yield_now().await;
+            runs += 1;
         }
-        assert!(polls >= STEPS, "{polls}");
+        assert!(runs >= STEPS, "{runs}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_responses_of_a_user_take_turns_and_unread_ones_keep_none() {
+        let (compressor, content) = (Arc::default(), Bytes::from(vec![b'x'; 8 * STEP_BYTES]));
+        let start =
+            |_| apply(true, Verb::Get, Response::new(Body::full(content.clone())), &compressor, &user()).into_body();
+        let mut bodies: Vec<Body> = (0..3 * USER_FRAMES_MAX).map(start).collect();
+        for body in &mut bodies {
+            assert!(futures::poll!(body.frame()).is_pending());
+        }
+        tokio::task::yield_now().await;
+        assert_eq!(bodies.iter().filter(|body| kept_bytes(body) > 0).count(), USER_FRAMES_MAX);
+        let last = bodies.pop().expect("a body").collect();
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(1), last).await.is_ok());
+        assert!((1..content.len()).contains(&kept_bytes(&bodies[0])), "the unread output counts");
+    }
+
+    fn kept_bytes(body: &Body) -> usize {
+        body.kept().and_then(|kept| kept.upgrade()).map_or(0, |kept| kept.kept_bytes())
     }
 
     #[tokio::test]
@@ -143,7 +186,6 @@ mod tests {
         let text: Vec<u8> = (0..150_000u32).flat_map(|number| number.to_string().into_bytes()).collect();
         let text_bytes = text.len();
         let mut body = respond(Verb::Get, Body::full(text)).into_body();
-        let kept_bytes = |body: &Body| body.kept().and_then(|kept| kept.upgrade()).map_or(0, |kept| kept.kept_bytes());
         body.frame().await.expect("a frame").expect("in memory");
         assert_eq!(kept_bytes(&body), text_bytes);
         while body.frame().await.is_some() {}

@@ -58,7 +58,7 @@ pub struct App {
     pub(crate) openapi_turn: Arc<tokio::sync::Mutex<()>>,
     /// Lets only one request per user wait for `openapi_turn`. Seats limit these queues.
     pub(crate) openapi_user_turns: Turns<1, { usize::MAX }>,
-    pub(crate) compressed_segments: Arc<compress::SegmentCache>,
+    pub(crate) compressor: Arc<compress::Compressor>,
     pub(crate) handlers: Handlers,
     pub(crate) registry: Arc<Registry>,
     pub(crate) tokens: Arc<Tokens>,
@@ -255,7 +255,7 @@ impl App {
             }
             None => response,
         };
-        Ok(compress::apply(gzip, verb, response, &self.compressed_segments))
+        Ok(compress::apply(gzip, verb, response, &self.compressor, &user))
     }
 
     /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.

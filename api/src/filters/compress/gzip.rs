@@ -3,17 +3,22 @@
 //! The encoder is flushed to a byte boundary after each frame, and reset before and after each segment. So segments can be joined
 //! into one deflate stream. One gzip member per segment would be simpler, but some clients read only the first member.
 
-use super::cache::{Compressed, SegmentCache};
+use super::Compressor;
+use super::cache::Compressed;
+use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use crate::http::segments::SegmentKey;
 use crate::http::{Body, BoxError};
 use bytes::{BufMut, Bytes};
 use flate2::{Compress, CompressError, Compression, FlushCompress};
 use http_body::Frame;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// The fastest level at which zlib-rs adapts its codes to the data, as kube-apiserver's level 1 does.
 const LEVEL: u32 = 2;
@@ -28,9 +33,17 @@ const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// An empty deflate block that is marked as the last one.
 const LAST_BLOCK: [u8; 2] = [3, 0];
 
+/// A task prepares each frame. The body itself would keep its turn while its client does not read.
+pub(super) struct GzipBody {
+    /// `None` while the task has it, and at the end.
+    gzip: Option<Box<Gzip>>,
+    running: JoinSet<Result<Box<Gzip>, BoxError>>,
+}
+
 pub(super) struct Gzip {
     inner: Body,
-    cache: Arc<SegmentCache>,
+    compressor: Arc<Compressor>,
+    user: Arc<UserInfo>,
     /// `None` if the next block must not refer to earlier content.
     encoder: Option<Compress>,
     /// The part of the current frame that is not compressed yet.
@@ -42,20 +55,23 @@ pub(super) struct Gzip {
     checksum: crc32fast::Hasher,
     content_bytes: u64,
     has_ended: bool,
-    memory: Arc<InputMemory>,
+    memory: Arc<Memory>,
 }
 
-/// Memory of the uncompressed content.
-struct InputMemory {
-    /// Length of the current frame. 0 for a segment, which is compressed without waiting for the client.
+/// Memory of the content.
+#[derive(Default)]
+struct Memory {
+    /// Length of the current frame. 0 for a segment, which is compressed within one turn.
     frame_bytes: AtomicUsize,
+    /// Output that the task has finished, until the connection takes it.
+    output_bytes: AtomicUsize,
     of_body: Option<Weak<dyn Kept>>,
 }
 
-impl Kept for InputMemory {
+impl Kept for Memory {
     fn kept_bytes(&self) -> usize {
         let of_body = self.of_body.as_ref().and_then(Weak::upgrade).map_or(0, |kept| kept.kept_bytes());
-        self.frame_bytes.load(Relaxed) + of_body
+        self.frame_bytes.load(Relaxed) + self.output_bytes.load(Relaxed) + of_body
     }
 }
 
@@ -69,11 +85,12 @@ struct NewSegment {
 }
 
 impl Gzip {
-    pub(super) fn new(inner: Body, cache: Arc<SegmentCache>) -> Self {
-        let memory = Arc::new(InputMemory { frame_bytes: AtomicUsize::new(0), of_body: inner.kept() });
+    pub(super) fn new(inner: Body, compressor: Arc<Compressor>, user: Arc<UserInfo>) -> Self {
+        let memory = Arc::new(Memory { of_body: inner.kept(), ..Memory::default() });
         Self {
             inner,
-            cache,
+            compressor,
+            user,
             encoder: None,
             input: Bytes::new(),
             segment: None,
@@ -86,7 +103,39 @@ impl Gzip {
     }
 
     pub(super) fn kept(&self) -> Weak<dyn Kept> {
-        Arc::<InputMemory>::downgrade(&self.memory)
+        Arc::<Memory>::downgrade(&self.memory)
+    }
+
+    pub(super) fn into_body(self) -> GzipBody {
+        GzipBody { gzip: Some(Box::new(self)), running: JoinSet::new() }
+    }
+
+    /// Compresses until there is output to send.
+    async fn fill_output(mut self: Box<Self>) -> Result<Box<Self>, BoxError> {
+        self.run_turn().await?;
+        while self.output.is_empty() {
+            // The inner body can wait for long, so this takes no turn.
+            poll_fn(|cx| self.poll_input(cx)).await?;
+            self.run_turn().await?;
+        }
+        // Only the length of a frame counts as memory of the connection.
+        self.output.shrink_to_fit();
+        self.memory.output_bytes.store(self.output.len(), Relaxed);
+        Ok(self)
+    }
+
+    /// Compresses until a frame is complete or the inner body waits.
+    async fn run_turn(&mut self) -> Result<(), BoxError> {
+        let _turn = self.compressor.turns.take(&self.user, Duration::MAX).await;
+        while !self.has_frame() {
+            if !self.input.is_empty() {
+                self.compress_step()?;
+                tokio::task::yield_now().await;
+            } else if futures::poll!(poll_fn(|cx| self.poll_input(cx)))?.is_pending() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Takes the next frame as input, or copies it from the cache to the output, or ends the output.
@@ -96,7 +145,7 @@ impl Gzip {
             && let Some(begun) = segments.begin_segment()
         {
             self.encoder = None;
-            if let Some(cached) = self.cache.get(&begun) {
+            if let Some(cached) = self.compressor.cache.get(&begun) {
                 segments.skip_segment();
                 self.output.put_slice(&cached.blocks);
                 self.add_content(&cached.checksum, cached.content_bytes);
@@ -140,7 +189,7 @@ impl Gzip {
         deflate(encoder, &step, flush, &mut self.output)?;
         if is_last && let Some(NewSegment { key, start, checksum, content_bytes }) = self.segment.take() {
             let blocks = Bytes::copy_from_slice(&self.output[start..]);
-            self.cache.insert(key, Compressed { blocks, checksum, content_bytes });
+            self.compressor.cache.insert(key, Compressed { blocks, checksum, content_bytes });
             self.encoder = None;
         }
         Ok(())
@@ -160,27 +209,20 @@ impl Gzip {
     }
 }
 
-impl http_body::Body for Gzip {
+impl http_body::Body for GzipBody {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        while !self.has_frame() {
-            if !self.input.is_empty() {
-                self.compress_step()?;
-                // Megabytes of repetitive input give little output, so a full socket would not interrupt the task.
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            match self.poll_input(cx)? {
-                Poll::Ready(()) => {}
-                Poll::Pending if self.output.is_empty() => return Poll::Pending,
-                Poll::Pending => break,
-            }
+        if let Some(gzip) = self.gzip.take() {
+            self.running.spawn(gzip.fill_output());
         }
-        // Shrunk, because only the length of a frame counts as memory of the connection.
-        let output = std::mem::take(&mut self.output).into_boxed_slice();
-        Poll::Ready((!output.is_empty()).then(|| Ok(Frame::data(output.into()))))
+        let Some(joined) = ready!(self.running.poll_join_next(cx)) else { return Poll::Ready(None) };
+        let mut gzip = joined??;
+        let output = std::mem::take(&mut gzip.output);
+        gzip.memory.output_bytes.store(0, Relaxed);
+        self.gzip = (!gzip.has_ended).then_some(gzip);
+        Poll::Ready(Some(Ok(Frame::data(output.into()))))
     }
 }
 
