@@ -121,7 +121,8 @@ impl StorageError {
             Self::NotFound { .. } => Status::not_found(resource, name),
             Self::AlreadyExists { .. } => Status::already_exists(resource, name),
             Self::InvalidObject { .. } => Status::conflict(resource, name, self),
-            Self::Contended { .. } => Status::conflict_modified(resource, name),
+            // Not 409: clients would conclude that their precondition has failed, and that the object is gone.
+            Self::Contended { .. } => Status::too_many_requests(self.to_string(), RETRY_AFTER_SECONDS),
             Self::TooLargeResourceVersion { requested, current } => {
                 Status::too_large_resource_version(*requested, *current, RETRY_AFTER_SECONDS)
             }
@@ -204,6 +205,12 @@ mod tests {
             let status = error.status(PODS, "web");
             assert_eq!((status.code, status.reason.as_str(), status.message.as_str()), (code, reason, text));
         }
+    }
+
+    #[test]
+    fn a_write_that_always_loses_against_others_is_retried_by_clients() {
+        let status = StorageError::Contended { key: "key".into(), attempts: 100 }.status(PODS, "web");
+        assert_eq!(status, Status::too_many_requests(status.message.clone(), RETRY_AFTER_SECONDS));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of attempts of an edit; then the client gets a conflict. An attempt fails only because another write
+/// Maximum number of attempts of an edit; then the client gets 429. An attempt fails only because another write
 /// succeeded, so ordinary contention stays far below this limit.
 const ATTEMPTS_MAX: u32 = 100;
 
