@@ -40,9 +40,10 @@ impl Call<'_> {
             Some(0) => WatchStart::Any,
             Some(revision) => WatchStart::From(revision),
         };
-        if let WatchStart::From(revision) = start
-            && self.kind.store()?.cached_changes_after(revision) > BRIEF_CHANGES_MAX
-        {
+        let is_behind = matches!(start, WatchStart::From(revision) if self.kind.store()?.cached_changes_after(revision) > BRIEF_CHANGES_MAX);
+        // The metadata of the first events is converted for each watch.
+        let converts = output.encoding == Encoding::Protobuf && matches!(output.view, View::Partial(_));
+        if is_behind || converts {
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
         }
         let has_revision = matches!(start, WatchStart::From(_));

@@ -37,7 +37,7 @@ pub(crate) struct Hub {
     pub(crate) lists: StoreLists,
     /// The queue of watches that have a costly event from the store's history.
     pub(crate) history_turns: Arc<FairSemaphore>,
-    /// The queues of watches that apply their selectors to many objects.
+    /// The queues of watches that scan many objects or changes.
     pub(crate) scan_turns: OwnerQueues<SCANS_PER_OWNER_MAX, { usize::MAX }>,
     pub(crate) encryption: Arc<Encryption>,
     pub(crate) cached_bytes: Arc<AtomicU64>,

@@ -39,7 +39,7 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Limit for the work between two yields of the task. Each step, initial object and change from the cache counts once per condition of
+/// Limit for the work between two yields of the task. Each step and each change from the cache counts once per condition of
 /// the watch's selectors. At the limit, the watch waits for a turn.
 const TURN_CONDITIONS_MAX: usize = 500;
 
@@ -184,9 +184,8 @@ impl Watch {
                 return Poll::Ready(items.len() > before);
             }
         }
-        if std::mem::take(&mut self.turn_conditions) >= TURN_CONDITIONS_MAX {
-            self.next_turn = Some(self.source.wait_to_scan());
-        }
+        self.turn_conditions = 0;
+        self.next_turn = Some(self.source.wait_to_scan());
         if let State::History(history) = &mut self.state {
             self.unshared_bytes = history.end_turn();
         }
@@ -200,8 +199,9 @@ impl Watch {
             State::Ended => return Poll::Ready(false),
             State::Initial(initial) => {
                 match initial.next_batch(&self.source.scope, BATCH_ITEMS_MAX, items) {
-                    Batch::Partial { visited } => {
-                        self.turn_conditions += visited * self.source.scope.predicate.conditions();
+                    Batch::Partial => {
+                        // A batch uses up a turn, because each watch encodes its initial events itself.
+                        self.turn_conditions = TURN_CONDITIONS_MAX;
                         return Poll::Ready(true);
                     }
                     Batch::Last => {}

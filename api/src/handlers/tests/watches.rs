@@ -442,6 +442,20 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
 }
 
 #[tokio::test]
+async fn watches_of_metadata_in_protobuf_start_in_turns() {
+    const REQUESTS: usize = 25;
+    let (server, path) = (Server::start().await, format!("{MAPS}?watch=1&resourceVersion=0"));
+    // Waits for the cache.
+    server.get(MAPS).await.expect(200);
+    for (media_type, takes_turns) in [("json", false), ("vnd.kubernetes.protobuf", true)] {
+        let accept = format!("application/{media_type};as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
+        let watches = (0..REQUESTS).map(|_| Events::open(&server, &path, &accept));
+        let (_, polls) = count_polls(futures::future::join_all(watches)).await;
+        assert_eq!(polls >= REQUESTS, takes_turns, "{media_type}: {polls} polls");
+    }
+}
+
+#[tokio::test]
 async fn the_yaml_lists_of_a_user_are_converted_in_turns() {
     const REQUESTS: usize = 25;
     let server = Server::start().await;

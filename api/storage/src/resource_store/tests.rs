@@ -209,7 +209,7 @@ async fn namespaces_take_turns_for_costly_events_of_the_history() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_watch_without_a_cache_reports_its_initial_objects() {
     let pods = pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true).uncached()).await;
     let mut watch = pods.watch(WatchOptions::default()).await.expect("a watch");
@@ -217,8 +217,7 @@ async fn a_watch_without_a_cache_reports_its_initial_objects() {
     watch.next().await.expect("an event");
     assert!(watch.unshared_bytes() > 360_000);
     watch.next().await.expect("an event");
-    assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
-    assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(1), watch.next()).await.is_err());
     assert_eq!(watch.unshared_bytes(), 0);
 }
 

@@ -235,6 +235,7 @@ mod tests {
             history.handle = WatchHandle::new(responses, || {}).reporting(Arc::new(AtomicUsize::new(BUFFERED_BYTES)));
             assert!(watch.next().now_or_never().is_none());
             assert_eq!(watch.unshared_bytes(), expected);
+            assert!(watch.next_turn.take().is_some());
         }
     }
 }

@@ -27,8 +27,8 @@ const BATCH_VISITS_MAX: usize = 2_048;
 
 /// Result of [`Initial::next_batch`].
 pub(crate) enum Batch {
-    /// More items follow. The selectors were applied to `visited` objects.
-    Partial { visited: usize },
+    /// More items follow.
+    Partial,
     /// All items have been delivered.
     Last,
     /// The client was too slow, and the cache has released the snapshot.
@@ -92,9 +92,9 @@ impl Initial {
         };
         match &mut self.objects {
             Objects::List(objects) => {
-                for (visited, object) in (1..).zip(objects) {
-                    if scope.predicate.matches(&object) && add(&object) {
-                        return Batch::Partial { visited };
+                for object in objects.filter(|object| scope.predicate.matches(object)) {
+                    if add(&object) {
+                        return Batch::Partial;
                     }
                 }
                 Batch::Last
@@ -105,8 +105,8 @@ impl Initial {
                 let cost = 1 + scope.predicate.conditions();
                 let mut visited = 0;
                 let last = objects.range::<_, [u8]>(bounds(&range)).find(|(_, object)| {
-                    visited += 1;
-                    (scope.predicate.matches(object) && add(object)) || visited * cost >= BATCH_VISITS_MAX
+                    visited += cost;
+                    (scope.predicate.matches(object) && add(object)) || visited >= BATCH_VISITS_MAX
                 });
                 let last = last.map(|(key, _)| key);
                 snapshot.delivered(bytes);
@@ -115,7 +115,7 @@ impl Initial {
                     KeyRange::One(_) => None,
                     range => Some(after(&range, last)),
                 };
-                Batch::Partial { visited }
+                Batch::Partial
             }
         }
     }

@@ -214,25 +214,29 @@ async fn only_a_few_watches_of_a_namespace_scan_before_other_tasks_run() {
     let fixture = Fixture::cached();
     fixture.pods.catch_up().await.unwrap();
     let first = fixture.create("first").await;
-    for number in 0..300 {
+    for number in 0..1_000 {
         fixture.create(&format!("p{number}")).await;
     }
     fixture.pods.catch_up().await.unwrap();
     let selector: Vec<String> = (0..200).map(|label| format!("l{label}")).collect();
-    let options = selecting(first.namespace(), by_label(&selector.join(",")));
-    for start in [WatchStart::Any, WatchStart::From(first.resource_version())] {
+    let (selector, after_first) = (selector.join(","), WatchStart::From(first.resource_version()));
+    for (start, selector) in [(WatchStart::Any, &*selector), (after_first, &selector), (WatchStart::Any, "")] {
+        let options = selecting(first.namespace(), by_label(selector));
         let (polls, mut tasks) = (Arc::new(AtomicUsize::new(0)), tokio::task::JoinSet::new());
         for _ in 0..WATCHES {
             let (mut watch, polls) =
                 (fixture.watch_with(WatchOptions { start, ..options.clone() }).await, Arc::clone(&polls));
             tasks.spawn(std::future::poll_fn(move |context| {
                 polls.fetch_add(1, Relaxed);
-                watch.poll_batch(context, &mut Vec::new()).map(|_| unreachable!("no object matches"))
+                if watch.poll_batch(context, &mut Vec::new()).is_ready() {
+                    context.waker().wake_by_ref();
+                }
+                std::task::Poll::Pending
             }));
         }
         tasks.spawn(async move {
             // A new watch scans its first objects without a turn.
-            while polls.load(Relaxed) < 3 * WATCHES {
+            while polls.load(Relaxed) < 4 * WATCHES {
                 tokio::task::yield_now().await;
             }
             let before = polls.load(Relaxed);
@@ -240,6 +244,6 @@ async fn only_a_few_watches_of_a_namespace_scan_before_other_tasks_run() {
             polls.load(Relaxed) - before
         });
         let polls_between = tasks.join_next().await.unwrap().unwrap();
-        assert!(polls_between < WATCHES / 4, "{start:?}: {polls_between}");
+        assert!(polls_between < WATCHES / 4, "{start:?} {selector:.9}: {polls_between}");
     }
 }
