@@ -1,36 +1,36 @@
 //! Publishes the addresses of nodes in the status of Ingresses and of Services of the type LoadBalancer.
 //!
 //! The service proxy of each node forwards the published ports, so a load balancer needs no further machine or address. Since
-//! the Services compete for ports, all objects are reconciled together.
+//! the Services compete for ports, all objects are planned together. Their statuses are written separately.
 
 mod host_ports;
 mod plan;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use crate::Context;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Index, Informer, Key, Queue, slices};
 use host_ports::{HostPortPods, Occupied};
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use kube::api::{Patch, PatchParams};
-use kube::core::Request;
-use kube::{Resource, ResourceExt};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressLoadBalancerIngress};
 use parking_lot::Mutex;
 use plan::{Granted, Nodes};
-use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::ready;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use writer::{Mode, Writer};
 
 /// Time in which changes are collected.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-/// Longest delay after errors. One object that cannot be written must not delay the others for long.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Reason of the warning events.
+const FAILED: &str = "SyncLoadBalancerFailed";
 
 #[derive(Clone)]
 pub struct Options {
@@ -57,11 +57,15 @@ struct Controller {
     slices: Arc<Informer<EndpointSlice>>,
     ingresses: Arc<Informer<Ingress>>,
     classes: Arc<Informer<IngressClass>>,
+    ingress_writer: Arc<Writer<Ingress, IngressLoadBalancerIngress>>,
+    service_writer: Arc<Writer<Service, LoadBalancerIngress>>,
+    /// The proxies trust the status, and the owner of a Service can make the writes of `service_writer` fail or wait.
+    withdrawal_writer: Arc<Writer<Service, LoadBalancerIngress>>,
 }
 
 pub fn start(context: &Context, options: Options) {
     let Context { informers, term, .. } = context;
-    let controller = Arc::new(Controller {
+    let controller = Controller {
         context: context.clone(),
         pods: options.has_load_balancer.then(|| informers.informer(term)),
         host_port_pods: HostPortPods::default(),
@@ -72,10 +76,13 @@ pub fn start(context: &Context, options: Options) {
         slices: informers.informer(term),
         ingresses: informers.informer(term),
         classes: informers.informer(term),
-    });
-    let queue = Queue::with_backoff_max("load-balancer", BACKOFF_MAX);
+        ingress_writer: Writer::start(context, "ingress-status", Mode::Publish),
+        service_writer: Writer::start(context, "load-balancer-status", Mode::Publish),
+        withdrawal_writer: Writer::start(context, "load-balancer-withdrawal", Mode::Withdraw(plan::published)),
+    };
+    let queue = Queue::new("load-balancer");
     controller.follow(queue.clone());
-    worker::start(&queue, 1, term, move |_| Arc::clone(&controller).reconcile());
+    worker::start(&queue, 1, term, move |_| ready(Ok::<_, Infallible>(controller.reconcile())));
 }
 
 impl Controller {
@@ -103,8 +110,8 @@ impl Controller {
         self.classes.on_change(move |_| trigger(true));
     }
 
-    async fn reconcile(self: Arc<Self>) -> Result<Next, kube::Error> {
-        let Self { nodes, pods, services, slices, ingresses, classes, options, .. } = &*self;
+    fn reconcile(&self) -> Next {
+        let Self { nodes, pods, services, slices, ingresses, classes, options, .. } = self;
         if !(nodes.is_synced()
             && pods.as_ref().is_none_or(|pods| pods.is_synced())
             && services.is_synced()
@@ -112,24 +119,23 @@ impl Controller {
             && ingresses.is_synced()
             && classes.is_synced())
         {
-            return Ok(Next::After(BATCH_DELAY));
+            return Next::After(BATCH_DELAY);
         }
         let nodes = Nodes::new(&nodes.index().list());
         let servers = nodes.of_servers(&slices::of_service(slices.index(), &api_service()), options.virtual_address);
         let mut ingresses = ingresses.index().list();
         ingresses.retain(|ingress| (options.is_served)(ingress, classes.index()));
-        let mut outcome = Ok(());
-        for ingress in &ingresses {
+        let outdated = ingresses.iter().filter(|ingress| {
             let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
-            if current.unwrap_or_default() != servers {
-                outcome = outcome.and(self.publish(&**ingress, json!(servers)).await);
-            }
-        }
+            current.unwrap_or_default() != servers
+        });
+        self.ingress_writer.replace(outdated.map(|ingress| (Arc::clone(ingress), servers.clone())).collect());
         let mut services = services.index().list();
         services.retain(|service| options.has_load_balancer && plan::is_balanced(service));
         let ingress_ports = if ingresses.is_empty() { &[][..] } else { &options.ingress_ports };
         let assigned = plan::assign_ports(services, &options.reserved_ports, ingress_ports, &mut self.granted.lock());
         let mut occupied = self.occupied(&assigned);
+        let (mut writes, mut withdrawals) = (Vec::new(), Vec::new());
         for (service, mut conflict) in assigned {
             let mut points = Vec::new();
             if conflict.is_none() {
@@ -141,31 +147,26 @@ impl Controller {
                 }
             }
             if let Some(message) = conflict {
-                self.context.recorder.event(&*service, Level::Warning, "SyncLoadBalancerFailed", message);
+                self.context.recorder.event(&*service, Level::Warning, FAILED, message);
             }
-            if plan::published(&service) != points {
-                outcome = outcome.and(self.publish(&*service, json!(points)).await);
+            let published = plan::published(&service);
+            if published != points {
+                let kept = plan::still_wanted(published, &points);
+                if kept != published {
+                    withdrawals.push((Arc::clone(&service), kept));
+                }
+                writes.push((service, points));
             }
         }
-        outcome.map(|()| Next::Wait)
+        self.service_writer.replace(writes);
+        self.withdrawal_writer.replace(withdrawals);
+        Next::Wait
     }
 
     fn occupied(&self, assigned: &[(Arc<Service>, Option<String>)]) -> HashMap<Key, Occupied> {
         let granted: Vec<&Service> =
             assigned.iter().filter(|(_, conflict)| conflict.is_none()).map(|(service, _)| &**service).collect();
         if granted.is_empty() { HashMap::new() } else { host_ports::occupied(&granted, &self.host_port_pods.list()) }
-    }
-
-    async fn publish<K: Resource<DynamicType = ()>>(&self, object: &K, points: Value) -> Result<(), kube::Error> {
-        let patch = json!({"metadata": {"resourceVersion": object.resource_version()}, "status": {"loadBalancer": {"ingress": points}}});
-        let request = Request::new(K::url_path(&(), object.meta().namespace.as_deref()))
-            .patch_subresource("status", &object.name_any(), &PatchParams::default(), &Patch::Merge(patch))
-            .map_err(kube::Error::BuildRequest)?;
-        match self.context.client.request_text(request).await {
-            // The object has changed, which causes another reconciliation.
-            Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-            outcome => outcome.map(drop),
-        }
     }
 }
 

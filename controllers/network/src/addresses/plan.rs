@@ -137,6 +137,23 @@ pub(super) fn assign_ports(
     outcomes
 }
 
+/// Reduces the published entries to the wanted addresses and ports. The result is never larger, so it fits into the object.
+/// Entries without ports are removed, because the proxies would forward all ports of the Service.
+pub(super) fn still_wanted(
+    published: &[LoadBalancerIngress],
+    wanted: &[LoadBalancerIngress],
+) -> Vec<LoadBalancerIngress> {
+    let reduce = |old: &LoadBalancerIngress| {
+        let new = wanted.iter().find(|new| new.ip == old.ip)?;
+        let allowed: HashSet<_> = new.ports.iter().flatten().map(|port| (port.port, &port.protocol)).collect();
+        let mut kept = old.clone();
+        let ports = kept.ports.as_mut()?;
+        ports.retain(|port| allowed.contains(&(port.port, &port.protocol)));
+        (!ports.is_empty()).then_some(kept)
+    };
+    published.iter().filter_map(reduce).collect()
+}
+
 /// True for a load balancer that does not name another implementation.
 pub(super) fn is_balanced(service: &Service) -> bool {
     service

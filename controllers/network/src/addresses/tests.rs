@@ -1,3 +1,5 @@
+mod writes;
+
 use super::host_ports::{HostPortPods, Occupied, occupied};
 use super::plan::{Granted, Nodes, assign_ports};
 use api_client::{Informer, Key};
