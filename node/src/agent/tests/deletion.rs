@@ -87,3 +87,37 @@ async fn a_pod_that_returns_during_its_removal_keeps_its_new_files() {
         supervisor.shut_down();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_container_starts_after_a_forced_deletion() {
+    for (slow, next) in [("image_status", "create_container"), ("create_container", "start_container")] {
+        let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        runtime.inject(slow, Fault::Takes(Duration::from_secs(5)));
+        runtime.inner.pull_image("web:1", None).await.unwrap();
+        pod["spec"]["containers"][0]["image"] = json!("web:1");
+        let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+        let _node = start_real_node(&api, &runtime).await;
+        until(|| runtime.was_called("run_pod_sandbox") && runtime.was_called(slow)).await;
+        api.remove("pods", pod);
+        until(|| runtime.was_called("remove_pod_sandbox")).await;
+        assert!(!runtime.was_called(next), "{next}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_forced_deletion_does_not_wait_for_the_environment_of_a_container() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    let second = json!({"name": "second", "image": "web", "envFrom": [{"configMapRef": {"name": "slow"}}]});
+    pod["spec"]["containers"].as_array_mut().unwrap().push(second);
+    runtime.inject("start_container", Fault::Takes(Duration::from_secs(1)));
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("start_container")).await;
+    api.hang();
+    runtime.forget_calls();
+    until(|| runtime.was_called("image_status")).await;
+    api.remove("pods", pod);
+    assert!(time_until_end(&runtime, "c").await < crate::api_request::API_MAX / 2);
+}

@@ -2,9 +2,9 @@
 //! `postStart` hook.
 
 use super::{Failure, RETRY_WAITING, Worker};
+use crate::container_setup::ConfigError;
 use crate::container_setup::environment::Environment;
 use crate::container_setup::fields::find;
-use crate::container_setup::{ConfigError, ContainerSetup};
 use crate::pods::observed::{Observed, ROUND_ANNOTATION};
 use crate::pods::status::Applied;
 use crate::pods::{config, ephemeral, resize, unsupported};
@@ -67,7 +67,8 @@ impl Worker {
                 let Some(image) = self.usable_image(pod, image).await? else {
                     return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &format!("image {image:?} not found")));
                 };
-                let envs = self.environment(&setup, pod, container, sandbox).await;
+                let fetched = self.unless_ending(Box::pin(setup.environment(pod, container, sandbox))).await?;
+                let envs = self.environment(fetched, container, sandbox);
                 let config = match envs {
                     Ok(envs) => {
                         let config = setup.container(pod, container, sandbox, &image, attempt, envs);
@@ -100,6 +101,10 @@ impl Worker {
             container_config.annotations.insert(ROUND_ANNOTATION.to_owned(), round.to_string());
         }
         container_config.annotations.extend(resize::size_annotation(pod, container));
+        // The steps above can have taken long.
+        if self.is_ending(pod) {
+            return Err(Failure::Interrupted);
+        }
         if let Some(ended) = after {
             self.backoff.restarted(name, ended, Timestamp::now());
         }
@@ -116,6 +121,9 @@ impl Worker {
         {
             tracing::warn!(pod = pod.metadata.name, container = name, %error, "failed to create the link to a log");
         }
+        if self.removed.is_cancelled() {
+            return Err(Failure::Interrupted);
+        }
         if let Err(error) = runtime.start_container(&id).await {
             // The runtime keeps the container as ended. Its status has the cause, and it counts as a start.
             return Ok(self.cannot_start(pod, name, "RunContainerError", error.description()));
@@ -129,14 +137,12 @@ impl Worker {
 
     /// Returns the variables of a container. If the API server does not respond, these are those of the last start in this
     /// sandbox.
-    async fn environment(
+    fn environment(
         &mut self,
-        setup: &ContainerSetup,
-        pod: &Pod,
+        new: Result<Environment, ConfigError>,
         container: &Container,
         sandbox: &SandboxStatus,
     ) -> Result<Environment, ConfigError> {
-        let new = setup.environment(pod, container, sandbox).await;
         let last = self.environments.get(&container.name, &sandbox.id);
         match (new, last) {
             (Err(ConfigError::Api(_) | ConfigError::Timeout(_)), Some(last)) => Ok(last.clone()),
