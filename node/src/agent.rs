@@ -3,6 +3,7 @@
 //! A task that panics is restarted ([`crate::tasks`]). The heartbeat and the watch of pods never wait for the container
 //! runtime.
 
+mod addresses;
 mod decoded;
 mod managers;
 mod orphans;
@@ -178,6 +179,7 @@ async fn start_agent(
         cgroups,
         state,
     });
+    addresses::start(&shared, supervisor);
     managers::start(&shared, samples, supervisor);
     let pods = Arc::new(Mutex::new(Pods::new(shared, node, supervisor.clone())));
     let timeout = WATCH_MAX.saturating_sub(long_delay(first_delay));
@@ -349,7 +351,6 @@ impl Pods {
     /// Removes pods that no longer exist. Their workers remove the containers.
     fn forget(&mut self, is_gone: impl Fn(&str, &Handle) -> bool) {
         for (uid, handle) in self.workers.extract_if(.., |uid, handle| is_gone(uid, handle)) {
-            self.shared.record_labels(&uid, None);
             handle.removed.cancel();
             self.shared.roster.remove(&uid);
         }
@@ -358,7 +359,6 @@ impl Pods {
     fn apply(&mut self, pod: Pod) {
         let key = uid(&pod).to_owned();
         self.undecoded.remove(&key);
-        self.shared.record_labels(&key, Some(kube::ResourceExt::labels(&pod)));
         let pod = Arc::new(pod);
         match self.workers.get(&key) {
             Some(handle) if !handle.pod.is_closed() => {

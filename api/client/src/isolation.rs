@@ -7,7 +7,7 @@ mod enforcement;
 mod sandboxes;
 
 pub use enforcement::{Enforcement, NotEnforced};
-pub use sandboxes::SandboxAddresses;
+pub use sandboxes::{SandboxAddresses, SandboxPod};
 
 use crate::Key;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};

@@ -113,7 +113,7 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     let network = match &peers {
         Peers::All(machine) => {
             let addresses = servers::resolve_all(given_server.clone(), &known_servers).await;
-            crate::network::start(machine.clone(), &config, &addresses, supervisor).await?
+            crate::network::start(machine.clone(), client.clone(), &config, &addresses, supervisor).await?
         }
         // Another cluster has its own service proxy and DNS.
         Peers::None(_) => crate::network::NodeNetwork {

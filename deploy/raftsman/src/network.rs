@@ -3,8 +3,9 @@
 use crate::config::{Component, Config, PodNetwork};
 use anyhow::{Context, Result, ensure};
 use api_client::isolation::{Enforcement, SandboxAddresses};
-use api_client::{Informer, InformerFactory, Recorder, isolation};
+use api_client::{Informer, InformerFactory, Key, Recorder, isolation};
 use daemon::Supervisor;
+use k8s_openapi::api::core::v1::Pod;
 use kube::api::WatchParams;
 use kube::{Api, Client};
 use node_proxy::{firewall, host};
@@ -33,12 +34,14 @@ pub(crate) struct NodeNetwork {
 }
 
 /// Starts the services that are not disabled. Errors of the service proxy and DNS are only logged, since many pods work without
-/// them. `servers` are the addresses of the API that an agent knows.
+/// them. `servers` are the addresses of the API that an agent knows. `node_client` has the identity of the node, because that of the
+/// machine may not read pods.
 ///
 /// # Errors
 /// NetworkPolicies are enabled, but the machine lacks a requirement for them. The node must not start then.
 pub(crate) async fn start(
     client: Client,
+    node_client: Client,
     config: &Config,
     servers: &[SocketAddr],
     supervisor: &Supervisor,
@@ -50,9 +53,15 @@ pub(crate) async fn start(
     let started = match retry_lock(host::lock).await {
         Ok(lock) => {
             if has_policies {
-                let started =
-                    start_firewall(client.clone(), config, sandboxes.subscribe(), enforcement.clone(), supervisor)
-                        .await;
+                let started = start_firewall(
+                    client.clone(),
+                    node_client,
+                    config,
+                    sandboxes.subscribe(),
+                    enforcement.clone(),
+                    supervisor,
+                )
+                .await;
                 firewall = Some(started.context(NO_FIREWALL)?);
             } else {
                 firewall::remove().await;
@@ -147,6 +156,7 @@ async fn retry_lock<T>(mut lock: impl FnMut() -> io::Result<T>) -> io::Result<T>
 
 async fn start_firewall(
     client: Client,
+    node_client: Client,
     config: &Config,
     sandboxes: watch::Receiver<SandboxAddresses>,
     enforcement: watch::Sender<Enforcement>,
@@ -158,7 +168,17 @@ async fn start_firewall(
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    Ok(firewall::start(&resolved, config.node.name.clone(), sandboxes, enforcement, recorder, supervisor).await)
+    let read_pod = move |key: Key| {
+        let pods = Api::<Pod>::namespaced(node_client.clone(), &key.namespace);
+        async move {
+            let read = pods.get_metadata(&key.name).await;
+            // Expected for a deleted pod.
+            let found = read.inspect_err(|error| tracing::debug!(%key, %error, "failed to read an isolated pod"));
+            Some(Pod { metadata: found.ok()?.metadata, ..Pod::default() })
+        }
+    };
+    let node = config.node.name.clone();
+    Ok(firewall::start(&resolved, node, sandboxes, enforcement, read_pod, recorder, supervisor).await)
 }
 
 fn has_foreign_cni(config: &Config) -> bool {
@@ -258,7 +278,15 @@ mod tests {
         let resolved = Informer::start(api, WatchParams::default(), &supervisor);
         let (_sender, sandboxes) = watch::channel(SandboxAddresses::default());
         let (enforcement, recorder) = (watch::Sender::default(), Recorder::disconnected("test"));
-        let starting = firewall::start(&resolved, "n".to_owned(), sandboxes, enforcement, recorder, &supervisor);
+        let starting = firewall::start(
+            &resolved,
+            "n".to_owned(),
+            sandboxes,
+            enforcement,
+            |_| async { None },
+            recorder,
+            &supervisor,
+        );
         let started = tokio::time::timeout(Duration::from_secs(60), starting).await;
         // New pods wait, and the task of the firewall still runs.
         assert!(started.is_ok_and(|is_current| is_current.has_changed().is_ok() && !*is_current.borrow()));

@@ -88,6 +88,16 @@ impl FakeRuntime {
         }
     }
 
+    /// Ends only the process of a sandbox. Its containers keep running, with their network.
+    pub fn kill_sandbox_process(&self, sandbox: &str) {
+        let mut state = self.state.lock();
+        let Some(found) = state.sandboxes.get_mut(sandbox) else { return };
+        found.ready = false;
+        let uid = found.uid.clone();
+        drop(state);
+        self.changed(uid);
+    }
+
     /// Ends a sandbox and its containers as if its process had crashed. It keeps its address until it is stopped.
     pub fn crash_sandbox(&self, sandbox: &str) {
         let mut state = self.state.lock();

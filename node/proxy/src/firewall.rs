@@ -16,7 +16,8 @@ use api_client::isolation::{Enforcement, Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use held::Held;
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
+use rules::Isolated;
 use selection::Selection;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -38,17 +39,22 @@ type Policies = BTreeMap<Key, Arc<Policy>>;
 ///
 /// The returned channel holds false from a failed or slow update until the next successful one. New pods would not be isolated then.
 /// `enforcement` gets the selectors of all policies, and the policies of each successful update.
-pub async fn start(
+/// `read_pod` reads at least the metadata of a pod from the API server, without a cache. It returns `None` after any error.
+pub async fn start<F: Future<Output = Option<Pod>> + Send + 'static>(
     resolved: &Arc<Informer<ConfigMap>>,
     node: String,
     mut sandboxes: watch::Receiver<SandboxAddresses>,
     enforcement: watch::Sender<Enforcement>,
+    read_pod: impl Fn(Key) -> F + Send + Sync + 'static,
     recorder: Recorder,
     supervisor: &Supervisor,
 ) -> watch::Receiver<bool> {
     let resolved = Arc::clone(resolved);
     let (is_current, mut receiver) = watch::channel(false);
     node_sockets::spawn(supervisor, "flows of ended pods", forget_flows(sandboxes.clone()));
+    let held = Held::default();
+    let releasing = held.clone().keep_releasing(sandboxes.clone(), enforcement.subscribe(), read_pod);
+    node_sockets::spawn(supervisor, "held addresses", releasing);
     node_sockets::spawn(supervisor, "firewall", async move {
         if timeout(SLOW_UPDATE_THRESHOLD, resolved.synced()).await.is_err() {
             tracing::warn!("the ConfigMaps of NetworkPolicies are not listed yet: new pods wait");
@@ -56,14 +62,11 @@ pub async fn start(
             resolved.synced().await;
         }
         let mut policies = follow(&resolved, node.clone(), enforcement.clone());
-        let mut held = Held::new(sandboxes.clone(), enforcement.subscribe());
         loop {
             let selecting = policies.borrow_and_update().clone();
             let has_policies = !selecting.is_empty();
-            // A copy, because the workers of pods wait for the lock of the channel.
-            let addresses = sandboxes.borrow_and_update().clone();
             // Also without policies, to detect a machine that could not enforce later ones.
-            let updating = update(selecting, &mut held, addresses, &enforcement);
+            let updating = update(selecting, &held, &mut sandboxes, &enforcement);
             let (selection, applied) = match track(updating, &is_current).await {
                 Ok(updated) => updated,
                 Err(error) => {
@@ -73,7 +76,7 @@ pub async fn start(
                 }
             };
             applied.cut.iter().for_each(|namespace| report_limit(&recorder, &node, namespace));
-            let is_unused = !has_policies && held.is_empty();
+            let is_unused = !has_policies && applied.held.is_empty();
             if is_unused {
                 remove().await;
             }
@@ -83,7 +86,7 @@ pub async fn start(
                 tokio::select! {
                     _ = policies.changed() => break,
                     () = reassigned(&mut sandboxes, &selection) => break,
-                    () = held.until_outdated() => break,
+                    () = held.until_released(&applied.held) => break,
                     () = sleep(CHECK_INTERVAL) => {}
                 }
                 let is_outdated =
@@ -104,7 +107,7 @@ pub async fn start(
 /// # Errors
 /// `nft` is missing, or the kernel rejects the rules.
 pub async fn check() -> Result<(), Error> {
-    run("nft --check -f -", &(removal(TABLE) + &rules::table(&[]).0)).await.map(drop)
+    run("nft --check -f -", &(removal(TABLE) + &rules::table(&[], &Isolated::new()).0)).await.map(drop)
 }
 
 /// Removes the rules, so that no pod is isolated.
@@ -121,6 +124,7 @@ pub(crate) struct Applied {
     pub(crate) cut: Vec<String>,
     /// The [`version_chain`] of this update.
     version: String,
+    held: Isolated,
 }
 
 impl Applied {
@@ -129,36 +133,41 @@ impl Applied {
     }
 }
 
-/// Replaces all rules in one transaction.
-pub(crate) async fn apply(policies: &[Arc<Policy>]) -> Result<Applied, Error> {
+/// Replaces all rules in one transaction. `held` is isolated in addition to the pods of the policies.
+pub(crate) async fn apply(policies: &[Arc<Policy>], held: Isolated) -> Result<Applied, Error> {
     let policies = policies.to_vec();
     let translate = move || {
-        let (table, cut) = rules::table(&policies);
+        let (table, cut) = rules::table(&policies, &held);
         let cut: Vec<String> = cut.into_iter().map(str::to_owned).collect();
-        (removal(TABLE) + &table, cut)
+        (removal(TABLE) + &table, cut, held)
     };
-    let (script, cut) = spawn_blocking(translate).await?;
+    let (script, cut, held) = spawn_blocking(translate).await?;
     let version = version_chain(TABLE);
     execute(&format!("{script}add chain {version}\n")).await?;
-    Ok(Applied { cut, version })
+    Ok(Applied { cut, version, held })
 }
 
 /// As [`apply`], but no policy applies to the sandbox of another namespace, and held addresses stay isolated.
 async fn update(
     policies: Policies,
-    held: &mut Held,
-    sandboxes: SandboxAddresses,
+    held: &Held,
+    sandboxes: &mut watch::Receiver<SandboxAddresses>,
     enforcement: &watch::Sender<Enforcement>,
 ) -> Result<(Selection, Applied), Error> {
-    let holding = held.update(&policies).await?;
-    let (keys, mut policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
-    // The policies of held addresses get no keys, so that `enforcement` does not let a new pod start because of them.
-    policies.extend(holding);
-    let confine = move || (Selection::new(&policies, &sandboxes), sandboxes.without_foreign_addresses(policies));
-    let (selection, confined) = spawn_blocking(confine).await?;
-    let applied = apply(&confined).await?;
+    let (keys, policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
+    // A copy, because the workers of pods wait for the lock of the channel.
+    let addresses = sandboxes.borrow_and_update().clone();
+    let confine = move || {
+        let selection = Selection::new(&policies, &addresses);
+        let confined = addresses.without_foreign_addresses(policies);
+        (selection, rules::isolated(&confined), confined)
+    };
+    let (selection, listed, confined) = spawn_blocking(confine).await?;
+    let applied = apply(&confined, held.plan(&listed, sandboxes).await).await?;
     let confined = keys.into_iter().zip(confined).collect();
     enforcement.send_modify(|state| state.set_applied(confined));
+    // Afterwards, because held addresses must not be checked against the policies that still listed them.
+    held.commit(listed, &applied.held);
     Ok((selection, applied))
 }
 

@@ -222,7 +222,7 @@ async fn with_slot<T>(slot: SemaphorePermit<'_>, work: impl Future<Output = T>) 
 /// When `is_outdated` returns true, only the current removal is finished: a list that is often replaced must not interrupt
 /// a slow one again and again.
 async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> bool) -> Found {
-    let mut left = Found::default();
+    let (mut left, mut unstopped) = (Found::default(), found.sandboxes.len());
     for sandbox in found.sandboxes {
         if is_outdated() {
             left.sandboxes.push(sandbox);
@@ -231,6 +231,10 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
         tracing::info!(pod = sandbox.name, namespace = sandbox.namespace, "removing a sandbox without a pod");
         let removed = async {
             shared.runtime.stop_pod_sandbox(&sandbox.id).await?;
+            unstopped -= 1;
+            if unstopped == 0 {
+                shared.release_addresses(&sandbox.uid);
+            }
             shared.runtime.remove_pod_sandbox(&sandbox.id).await
         };
         if let Err(error) = removed.await {

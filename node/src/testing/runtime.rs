@@ -152,7 +152,9 @@ impl Runtime for FaultyRuntime {
 
     async fn list_pod_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<SandboxStatus>> {
         self.before("list_pod_sandboxes").await?;
-        let sandboxes = self.inner.list_pod_sandboxes(pod_uid).await?;
+        let mut sandboxes = self.inner.list_pod_sandboxes(pod_uid).await?;
+        // As with the real client.
+        sandboxes.iter_mut().filter(|sandbox| !sandbox.ready).for_each(|sandbox| sandbox.ips.clear());
         Ok(sandboxes.into_iter().map(|sandbox| self.with_extra_ip(sandbox)).collect())
     }
 

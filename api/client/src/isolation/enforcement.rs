@@ -45,11 +45,6 @@ impl Enforcement {
         is_changed
     }
 
-    /// True if the policy has a known selector that matches the labels.
-    pub fn selects(&self, key: &Key, labels: &BTreeMap<String, String>) -> bool {
-        self.selectors.get(key).is_some_and(|selector| matches_labels(Some(selector), Some(labels)))
-    }
-
     pub fn set_applied(&mut self, applied: BTreeMap<Key, Arc<Policy>>) {
         self.applied = applied;
     }

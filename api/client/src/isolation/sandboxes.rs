@@ -4,18 +4,29 @@
 //! it, and a pod of another namespace can then get that address.
 
 use super::Policy;
+use crate::Key;
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-type Labels = BTreeMap<String, String>;
+/// The pod that a sandbox belongs to.
+#[derive(Clone, Debug)]
+pub struct SandboxPod {
+    pub key: Key,
+    pub uid: String,
+    pub is_static: bool,
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct SandboxAddresses {
     /// Namespace and addresses, by the UID of the pod.
     pods: BTreeMap<String, (String, Vec<IpAddr>)>,
-    /// The labels of the node's pods, by UID. A deleted pod has no entry, even while its sandbox remains.
-    labels: BTreeMap<String, Arc<Labels>>,
+    /// The entries of `pods` that have had a worker, by UID.
+    identities: BTreeMap<String, Arc<SandboxPod>>,
+    /// True after [`Self::complete`].
+    is_complete: bool,
+    /// The UIDs that were removed before [`Self::complete`], whose list can be older.
+    removed: HashSet<String>,
     /// For each address, the namespaces of the sandboxes that use it.
     owners: BTreeMap<IpAddr, Vec<String>>,
 }
@@ -34,24 +45,41 @@ impl SandboxAddresses {
         is_changed
     }
 
-    /// Records the newest labels of a pod; `None` after its deletion.
-    pub fn set_labels(&mut self, uid: &str, labels: Option<&Labels>) {
-        match labels {
-            Some(labels) if self.labels.get(uid).is_some_and(|known| **known == *labels) => {}
-            Some(labels) => drop(self.labels.insert(uid.to_owned(), Arc::new(labels.clone()))),
-            None => drop(self.labels.remove(uid)),
-        }
+    /// Records the name of a pod that has addresses.
+    pub fn set_pod(&mut self, uid: &str, name: &str, is_static: bool) {
+        let Some((namespace, _)) = self.pods.get(uid) else { return };
+        let pod = SandboxPod { key: Key::new(namespace.as_str(), name), uid: uid.to_owned(), is_static };
+        self.identities.insert(uid.to_owned(), Arc::new(pod));
     }
 
-    /// True if a sandbox of the namespace has the address, and its pod is deleted or has labels that `selects` accepts.
-    pub fn is_deleted_or_selected(&self, address: IpAddr, namespace: &str, selects: impl Fn(&Labels) -> bool) -> bool {
-        let mut pods =
-            self.pods.iter().filter(|(_, (own, addresses))| addresses.contains(&address) && own == namespace);
-        pods.any(|(uid, _)| self.labels.get(uid).is_none_or(|labels| selects(labels)))
+    /// Adds the sandboxes that an earlier agent has left, as UID, namespace and addresses. Pods that were set or removed do not change.
+    pub fn complete(&mut self, found: impl IntoIterator<Item = (String, String, Vec<IpAddr>)>) {
+        let removed = std::mem::take(&mut self.removed);
+        for (uid, namespace, addresses) in found.into_iter().filter(|(uid, ..)| !removed.contains(uid)) {
+            self.pods.entry(uid).or_insert((namespace, addresses));
+        }
+        self.is_complete = true;
+        self.index_owners();
+    }
+
+    /// True if it is certain that no sandbox has the address.
+    pub fn is_unused(&self, address: IpAddr) -> bool {
+        self.is_complete && !self.contains(address)
+    }
+
+    /// The pod with this address; `None` if it is unknown, or if several pods are recorded with the address.
+    pub fn pod(&self, address: IpAddr) -> Option<Arc<SandboxPod>> {
+        let mut users = self.pods.iter().filter(|(_, (_, addresses))| addresses.contains(&address));
+        let (Some((uid, _)), None) = (users.next(), users.next()) else { return None };
+        self.identities.get(uid).cloned()
     }
 
     /// Returns true if the pod had addresses.
     pub fn remove(&mut self, uid: &str) -> bool {
+        if !self.is_complete {
+            self.removed.insert(uid.to_owned());
+        }
+        self.identities.remove(uid);
         let is_changed = self.pods.remove(uid).is_some();
         if is_changed {
             self.index_owners();

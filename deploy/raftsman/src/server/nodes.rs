@@ -73,19 +73,20 @@ pub(super) async fn start(config: &Config, pki: &Pki, api: &Handle, stages: &Sta
     let mut config = config.clone();
     crate::network::add_second_family(&mut config).await?;
     let config = &config;
-    let network = match crate::network::start(machine(api, &config.node.name), config, &[], supervisor).await {
-        Ok(network) => network,
-        Err(error) => {
-            tracing::error!(error = crate::message(&error), "this server runs without its node");
-            return volumes::start(config, api, false, &hollow, supervisor);
-        }
-    };
+    let client = client(&config.node.name);
+    let network =
+        match crate::network::start(machine(api, &config.node.name), client.clone(), config, &[], supervisor).await {
+            Ok(network) => network,
+            Err(error) => {
+                tracing::error!(error = crate::message(&error), "this server runs without its node");
+                return volumes::start(config, api, false, &hollow, supervisor);
+            }
+        };
     volumes::start(config, api, true, &hollow, supervisor)?;
     super::network::start_ingress(config, api, &network, stages);
     let mut options =
         options(config, own_server(config, pki), network).context("cannot configure the node of this machine")?;
     options.use_kubelet_address(Some(config.bind_address));
-    let client = client(&options.node_name);
     node::start_real(client, options, engine, supervisor).await;
     Ok(())
 }

@@ -12,17 +12,27 @@ use super::allowing::Builder;
 use crate::host::{LOCAL_V4, LOCAL_V6};
 use crate::nftables::set;
 use crate::route::{Family, IPVS_MARK, IPVS_MASK};
-use api_client::isolation::{Policy, Rule};
+use api_client::isolation::Policy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Direction {
+    Ingress,
+    Egress,
+}
+
+/// Addresses that have only the allowed connections in a direction.
+pub(crate) type Isolated = BTreeSet<(Direction, IpAddr)>;
 
 /// The node itself reaches all its pods, which probes need. All pods reach its DNS server, which no policy can select by labels.
 /// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge. The bridge passes
 /// broadcast and multicast packets to all pods, and the rules cannot see to which one.
 ///
 /// Also returns the namespaces whose last rules are left out because of their limit.
-pub(super) fn table(policies: &[Arc<Policy>]) -> (String, Vec<&str>) {
+pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String, Vec<&'a str>) {
+    let isolated = &isolated(policies) | held;
     let mut namespaces: BTreeMap<&str, Vec<&Policy>> = BTreeMap::new();
     for policy in policies {
         namespaces.entry(policy.namespace.as_str()).or_default().push(policy.as_ref());
@@ -34,11 +44,11 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> (String, Vec<&str>) {
         }
     }
     let sets = builder.declarations;
-    let from_pod = builder.from_pod + &isolating(policies, |policy| &policy.egress, "saddr");
-    let to_pod = builder.to_pod + &isolating(policies, |policy| &policy.ingress, "daddr");
+    let from_pod = builder.from_pod + &isolating(&isolated, Direction::Egress, "saddr");
+    let to_pod = builder.to_pod + &isolating(&isolated, Direction::Ingress, "daddr");
     let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 meta pkttype { broadcast, multicast } drop" };
     // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
-    let has_ipv6 = policies.iter().flat_map(|policy| policy.pods.values().flatten()).any(IpAddr::is_ipv6);
+    let has_ipv6 = isolated.iter().any(|(_, address)| address.is_ipv6());
     let forged = if has_ipv6 { "" } else { "iifname raftsman0 ip6 daddr ff00::/8 drop" };
     let always = "ct state established,related accept
         icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
@@ -86,13 +96,30 @@ pub(super) fn table(policies: &[Arc<Policy>]) -> (String, Vec<&str>) {
     (table, cut)
 }
 
+pub(super) fn isolated(policies: &[Arc<Policy>]) -> Isolated {
+    let mut isolated = Isolated::new();
+    for policy in policies {
+        for (direction, rules) in [(Direction::Ingress, &policy.ingress), (Direction::Egress, &policy.egress)] {
+            if rules.is_some() {
+                isolated.extend(policy.pods.values().flatten().map(|address| (direction, *address)));
+            }
+        }
+    }
+    isolated
+}
+
+/// The addresses in the rules of [`isolating`], from the output of `nft list chain`.
+pub(super) fn dropped(listing: &str) -> impl Iterator<Item = IpAddr> {
+    let rules = listing.lines().filter(|line| line.ends_with(" drop"));
+    rules.flat_map(|rule| rule.split([' ', ','])).filter_map(|word| word.parse().ok())
+}
+
 /// The rules that drop the remaining packets of all pods that are isolated in a direction. `pod` is the field with their address.
-fn isolating(policies: &[Arc<Policy>], direction: fn(&Policy) -> &Option<Vec<Rule>>, pod: &str) -> String {
-    let isolating = policies.iter().filter(|policy| direction(policy).is_some());
-    let isolated: BTreeSet<&IpAddr> = isolating.flat_map(|policy| policy.pods.values().flatten()).collect();
+fn isolating(isolated: &Isolated, direction: Direction, pod: &str) -> String {
+    let addresses = isolated.iter().filter(|entry| entry.0 == direction).map(|entry| entry.1);
     let mut text = String::new();
     for ip in Family::ALL {
-        let pods = set(isolated.iter().filter(|address| Family::of(***address) == ip));
+        let pods = set(addresses.clone().filter(|address| Family::of(*address) == ip));
         text.extend(pods.map(|pods| format!("{ip} {pod} {pods} drop\n")));
     }
     text

@@ -25,8 +25,9 @@ fn isolate_pods(name: &str, mode: Mode) {
     let Some(lab) = Lab::new(name) else { return };
     let mut node = Node::new(&lab, mode);
     node.set(json!({}), &["a"]);
-    let apply =
-        |policies: Value| lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap())).unwrap();
+    let apply = |policies: Value| {
+        lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap(), [].into())).unwrap()
+    };
     let (a, c) = (json!({"node": ["10.42.0.2", "fd42::2"]}), json!({"node": ["10.42.0.4", "fd42::4"]}));
     let from_b = json!({"peers": [["10.42.0.3", "10.42.0.3"], ["10.42.0.0", "10.42.0.3"], ["::", "fd42::3"]],
         "ports": {"protocol": "TCP", "ranges": [[8000, 8080], [8080, 8080]]}});
@@ -64,7 +65,7 @@ fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
     let Some(lab) = Lab::new("ended-flows") else { return };
     let isolate = |addresses: Value| {
         let policy = json!({"pods": {"node": addresses}, "ingress": []});
-        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
     };
     // The kernel tracks flows only while there are rules.
     isolate(json!(["10.42.0.9"]));
@@ -100,7 +101,7 @@ fn broadcasts_do_not_reach_isolated_pods() {
         until(|| reaches_a(address).then_some(()).ok_or(address));
     }
     let policy = json!({"pods": {"node": ["10.42.0.2"]}, "ingress": []});
-    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
     assert_eq!(addresses.map(reaches_a), [false; 3]);
 }
 
@@ -113,7 +114,7 @@ fn an_isolated_pod_without_an_ipv6_address_cannot_send_multicast_from_a_forged_o
         until(|| reaches(host).then_some(()).ok_or(host));
     }
     let policy = json!({"pods": {"node": ["10.42.0.3"]}, "egress": []});
-    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
     assert_eq!(["a", "node"].map(reaches), [false; 2]);
 }
 
@@ -130,7 +131,8 @@ fn large_policies_do_not_block_those_of_another_namespace() {
         policies.push(json!({"namespace": "large", "pods": {"node": ["10.42.0.2", "10.42.0.8"]}, "ingress": rules}));
     }
     policies.push(json!({"namespace": "small", "pods": {"node": ["10.42.0.4"]}, "ingress": [rule(8080)]}));
-    let applied = lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(Value::Array(policies)).unwrap()));
+    let applied =
+        lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(Value::Array(policies)).unwrap(), [].into()));
     assert_eq!(applied.unwrap().cut, ["large"]);
     assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
     lab.assert_blocked("a", "10.42.0.4:8080");
@@ -144,7 +146,7 @@ fn a_policy_does_not_open_an_address_that_another_namespace_isolates() {
         {"namespace": "old", "pods": {"node": ["10.42.0.2", "10.42.0.4"]}, "ingress": [{}], "egress": [{}]},
         {"namespace": "new", "pods": {"node": ["10.42.0.2"]}, "ingress": [], "egress": []},
     ]);
-    lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap())).unwrap();
+    lab.block_on(firewall::apply(&serde_json::from_value::<Vec<_>>(policies).unwrap(), [].into())).unwrap();
     assert_eq!(lab.get("b", "10.42.0.4:8080"), "c 10.42.0.3");
     lab.assert_blocked("b", "10.42.0.2:8080");
     lab.assert_blocked("a", "10.42.0.3:8080");
@@ -167,7 +169,7 @@ fn a_named_port_is_open_only_in_its_own_pod() {
     let named = ["10.42.0.2:8080", "10.42.0.3:8081", "[fd42::2]:8081"];
     let policy = json!({"pods": {"node": ["10.42.0.4", "fd42::4"]},
         "egress": [{"ports": {"protocol": "TCP", "ranges": [], "named": named}}]});
-    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap();
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
     for (address, host) in named.into_iter().zip(['a', 'b', 'a']) {
         assert!(lab.get("c", address).starts_with(host));
     }
@@ -189,7 +191,15 @@ fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
     let (_sender, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
     let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
     let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
-    let _is_current = lab.block_on(firewall::start(&resolved, node, sandboxes, sender, recorder, &lab.supervisor));
+    let _is_current = lab.block_on(firewall::start(
+        &resolved,
+        node,
+        sandboxes,
+        sender,
+        |_| async { None },
+        recorder,
+        &lab.supervisor,
+    ));
     let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop"}})).unwrap();
     let check = || enforcement.borrow().check(&pod, &[[10, 42, 0, 2].into()]);
     assert_eq!(check(), Err(NotEnforced::Outdated));
@@ -203,10 +213,19 @@ fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
 fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
     let Some(lab) = Lab::new("split") else { return };
     let resolved = Informer::<ConfigMap>::detached();
-    let (_sender, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
+    let (agent, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
+    agent.send_modify(|all| all.complete([]));
     let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
     let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
-    let _is_current = lab.block_on(firewall::start(&resolved, node, sandboxes, sender, recorder, &lab.supervisor));
+    let _is_current = lab.block_on(firewall::start(
+        &resolved,
+        node,
+        sandboxes,
+        sender,
+        |_| async { None },
+        recorder,
+        &lab.supervisor,
+    ));
     let check = |namespace: &str, address: IpAddr| {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": namespace}})).unwrap();
         enforcement.borrow().check(&pod, &[address])
@@ -243,40 +262,4 @@ fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
     }
     write("first", others);
     assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3");
-}
-
-#[test]
-fn a_sandbox_stays_isolated_after_its_pod_has_left_the_api() {
-    let Some(lab) = Lab::new("held") else { return };
-    let resolved = Informer::<ConfigMap>::detached();
-    let sandboxes = tokio::sync::watch::Sender::new(SandboxAddresses::default());
-    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
-    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
-    let _is_current =
-        lab.block_on(firewall::start(&resolved, node, sandboxes.subscribe(), sender, recorder, &lab.supervisor));
-    let (labels, address) = (json!({"app": "db"}), IpAddr::from([10, 42, 0, 2]));
-    let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop", "labels": labels}})).unwrap();
-    for end in ["sandbox", "labels", "policy"] {
-        sandboxes.send_modify(|all| {
-            all.set("uid", "shop", vec![address]);
-            all.set_labels("uid", pod.metadata.labels.as_ref());
-        });
-        for (pods, is_listed) in [(json!({"node": [address]}), true), (json!({}), false)] {
-            let text = json!({"selector": {"matchLabels": labels}, "pods": pods, "egress": []}).to_string();
-            let metadata =
-                json!({"name": "p", "resourceVersion": format!("{end}{is_listed}"), "annotations": {LABEL: "shop/p"}});
-            resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
-            until(|| {
-                (enforcement.borrow().check(&pod, &[address]).is_ok() == is_listed).then_some(()).ok_or("not applied")
-            });
-            lab.assert_blocked("a", "10.42.0.3:8080");
-            assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3", "the policy is only for egress");
-        }
-        match end {
-            "sandbox" => sandboxes.send_modify(|all| assert!(all.remove("uid"))),
-            "labels" => sandboxes.send_modify(|all| all.set_labels("uid", Some(&[].into()))),
-            _ => resolved.delete(&api_client::Key::new("", "p")),
-        }
-        until(|| lab.try_get("a", "10.42.0.3:8080", BRIEF));
-    }
 }

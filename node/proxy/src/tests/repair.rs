@@ -43,7 +43,7 @@ fn saved_rules_of_policies_are_detected_after_a_reload() {
     let Some(lab) = Lab::new("saved-policies") else { return };
     let isolate = |address: &str| {
         let policy = json!({"pods": {"node": [address]}, "ingress": []});
-        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()])).unwrap()
+        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap()
     };
     isolate("10.42.0.2");
     let saved = lab.shell("nft list ruleset");

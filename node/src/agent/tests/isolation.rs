@@ -2,6 +2,7 @@
 
 use super::*;
 use api_client::isolation::Policy;
+use std::path::Path;
 
 /// The fake API server has no Services, which the environment of a container would need.
 fn pod_without_service_links() -> Value {
@@ -189,4 +190,54 @@ async fn reason_for_waiting(api: &FakeApi, runtime: &FaultyRuntime) -> String {
     until(|| event().is_some()).await;
     assert!(!runtime.was_called("create_container"));
     event().unwrap().body["message"].as_str().unwrap().to_owned()
+}
+
+/// Starts an agent with a firewall. Returns a function that is true while the firewall knows a sandbox with this address.
+async fn watch_address(api: &FakeApi, runtime: &FaultyRuntime, root: &Path, address: &str) -> impl Fn() -> bool {
+    let mut options = options(root).0;
+    let real = options.real.as_mut().unwrap();
+    real.firewall = Some(watch::channel(true).1);
+    let (sandboxes, address) = (real.sandboxes.subscribe(), address.parse().unwrap());
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &Supervisor::new()).await.unwrap();
+    move || sandboxes.borrow().contains(address)
+}
+
+#[tokio::test(start_paused = true)]
+async fn containers_that_outlive_their_sandbox_keep_its_address() {
+    let (folder, runtime, pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let sandbox = runtime.inner.list_pod_sandboxes(None).await.unwrap().remove(0);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let is_known = watch_address(&api, &runtime, folder.path(), &sandbox.ips[0]).await;
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"].is_string())).await;
+    runtime.inject("stop_container", Fault::Takes(Duration::from_secs(30)));
+    runtime.inner.kill_sandbox_process(&sandbox.id);
+    until(|| runtime.was_called("stop_container")).await;
+    assert!(is_known());
+    runtime.forget_calls();
+    api.remove("pods", pod);
+    until(|| runtime.was_called("stop_container")).await;
+    assert!(is_known());
+    until(|| !is_known()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_pod_has_its_address_until_its_sandbox_is_stopped() {
+    for (is_orphan, is_ready) in [(false, true), (true, true), (true, false)] {
+        let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+        run_containers(&runtime, "p", &["c"], "web").await;
+        let sandbox = runtime.inner.list_pod_sandboxes(None).await.unwrap().remove(0);
+        if !is_ready {
+            runtime.inner.kill_sandbox_process(&sandbox.id);
+        }
+        runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::from_secs(30)));
+        runtime.inject("remove_pod_sandbox", Fault::Hangs);
+        let api = FakeApi::new([("nodes", node()), ("pods", pod(if is_orphan { "other" } else { "p" }))]);
+        let is_known = watch_address(&api, &runtime, folder.path(), &sandbox.ips[0]).await;
+        until(|| api.writes().iter().any(|write| write.body["status"]["phase"].is_string())).await;
+        api.remove("pods", pod("p"));
+        until(|| runtime.was_called("stop_pod_sandbox")).await;
+        assert!(is_known(), "orphan: {is_orphan}, ready: {is_ready}");
+        until(|| !is_known()).await;
+    }
 }

@@ -31,7 +31,11 @@ impl Worker {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
         let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
-        real.sandboxes.send_if_modified(|all| all.set(uid(pod), namespace, addresses));
+        real.sandboxes.send_if_modified(|all| {
+            let is_changed = all.set(uid(pod), namespace, addresses);
+            all.set_pod(uid(pod), pod.metadata.name.as_deref().unwrap_or_default(), is_static(pod));
+            is_changed
+        });
     }
 
     /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.

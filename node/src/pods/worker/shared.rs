@@ -10,7 +10,6 @@ use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
 use kube::Client;
 use node_cri::Runtime;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -32,21 +31,16 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Reports the labels of a pod to the firewall, or with `None` its deletion.
-    /// The watch of pods calls this, because the worker of the pod can be busy for minutes.
-    pub(crate) fn record_labels(&self, uid: &str, labels: Option<&BTreeMap<String, String>>) {
+    /// Reports to the firewall that all sandboxes of a pod are stopped.
+    pub(crate) fn release_addresses(&self, uid: &str) {
         let Some(real) = &self.options.real else { return };
-        // The firewall reads them when it needs them, so no receiver is woken.
-        real.sandboxes.send_if_modified(|all| {
-            all.set_labels(uid, labels);
-            false
-        });
+        real.sandboxes.send_if_modified(|all| all.remove(uid));
     }
 
     /// Releases the emptyDirs of a stopped pod, and its resources outside of its folder. The folder must stay until this has succeeded.
     pub(crate) async fn release(&self, uid: &str) -> std::io::Result<()> {
         let Some(real) = &self.options.real else { return Ok(()) };
-        real.sandboxes.send_if_modified(|all| all.remove(uid));
+        self.release_addresses(uid);
         // First, since other pods may be waiting for its devices and ReadWriteOncePod volumes.
         self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
         exclusive::release(&real.root, uid).await?;

@@ -236,6 +236,7 @@ async fn remove_from_runtime(shared: &Shared, uid: &str) -> Result<(), Failure> 
     for sandbox in &observed.sandboxes {
         runtime.stop_pod_sandbox(&sandbox.id).await?;
     }
+    shared.release_addresses(uid);
     let mut removed: Result<(), Error> = Ok(());
     for sandbox in &observed.sandboxes {
         removed = removed.and(runtime.remove_pod_sandbox(&sandbox.id).await);
