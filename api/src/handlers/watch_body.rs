@@ -122,7 +122,7 @@ impl WatchBody {
                 self.rest = items.into_iter();
                 Poll::Ready(more)
             }
-            Poll::Pending if Pin::new(&mut self.closing).poll(cx).is_ready() => {
+            Poll::Pending if !self.watch.is_initializing() && Pin::new(&mut self.closing).poll(cx).is_ready() => {
                 self.done = true;
                 Poll::Ready(false)
             }
@@ -309,17 +309,31 @@ mod tests {
     use serde_json::json;
     use store_client::MemoryStore;
 
-    #[tokio::test]
-    async fn an_event_is_not_encoded_before_the_client_has_taken_those_before_it() {
+    /// A watch whose initial events are two ConfigMaps with data of these lengths.
+    async fn watch_of(lengths: [usize; 2]) -> (Storage, Watch) {
         let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
         let maps = storage.resource(Resource::new("", "v1", "configmaps", "ConfigMap", true));
-        for (name, bytes) in [("a", 1), ("b", 2 * JOINED_BYTES_MAX)] {
+        for (name, bytes) in ["a", "b"].into_iter().zip(lengths) {
             let value = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name, "namespace": "n"},
                 "data": {"k": "x".repeat(bytes)}});
             let new = NewObject { value: &value, fields: Default::default() };
             maps.create(Some("n"), name, new, None).await.expect("created");
         }
         let watch = maps.watch(WatchOptions::default()).await.expect("a watch");
+        (storage, watch)
+    }
+
+    #[tokio::test]
+    async fn a_closing_watch_sends_all_of_its_initial_events() {
+        let ((_storage, watch), closing) = (watch_of([100_000; 2]).await, CancellationToken::new());
+        closing.cancel();
+        let sent = WatchBody::new(watch, None, closing).collect().await.expect("no error").to_bytes();
+        assert_eq!(memchr::memchr_iter(b'\n', &sent).count(), 2);
+    }
+
+    #[tokio::test]
+    async fn an_event_is_not_encoded_before_the_client_has_taken_those_before_it() {
+        let (_storage, watch) = watch_of([1, 2 * JOINED_BYTES_MAX]).await;
         let mut body = WatchBody::new(watch, None, CancellationToken::new());
         let first = body.frame().await.expect("a frame").expect("no error").into_data().expect("data");
         assert!(first.len() < JOINED_BYTES_MAX);

@@ -133,6 +133,11 @@ impl Watch {
         self.revision
     }
 
+    /// True until the initial events are delivered. They are not in revision order, so a client cannot resume between them.
+    pub fn is_initializing(&self) -> bool {
+        matches!(self.state, State::Initial(_))
+    }
+
     /// True if the next events come from the store's history, because the cache no longer has them. False without a cache.
     pub fn is_behind_cache(&self) -> bool {
         self.source.cache.is_some() && matches!(self.state, State::Opening(_) | State::History(_))
