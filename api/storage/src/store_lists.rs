@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 const READS_MAX: usize = 2;
 /// Time after which the read of a cancelled list loses its turn, even if the store has not responded.
 const CANCELLED_READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Memory for unfinished lists. Above this, clients get a 429 and retry, unless there is only one list.
+/// Memory for unfinished lists. Above this, clients get a 429 and retry, unless there is only one long list.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Further memory for the owners whose lists need at most [`SMALL_OWNER_BYTES_MAX`], so that one owner cannot fail the lists of others.
 const RESERVE_BYTES: usize = 128 * 1024 * 1024;
@@ -81,7 +81,8 @@ impl StoreList<'_> {
         let of_small: usize = by_owner.values().copied().filter(is_small).sum();
         let is_in_reserve = is_small(&by_owner[&self.owner]) && of_small <= RESERVE_BYTES;
         let all: usize = by_owner.values().sum();
-        if all <= BYTES_MAX || all == self.bytes || is_in_reserve { Ok(()) } else { Err(StorageError::Busy) }
+        let is_only_long_one = !is_small(&self.bytes) && all - of_small == self.bytes;
+        if all <= BYTES_MAX || is_only_long_one || is_in_reserve { Ok(()) } else { Err(StorageError::Busy) }
     }
 }
 
@@ -116,10 +117,11 @@ mod tests {
             let mut list = lists.begin(owner.to_string());
             list.add(bytes).ok().map(|()| list)
         };
-        let _long = start(0, 2 * BYTES_MAX).unwrap();
+        let mut long = start(0, 2 * BYTES_MAX).unwrap();
         assert!(start(1, SMALL_OWNER_BYTES_MAX + 1).is_none());
         let short: Vec<_> = (1..100).filter_map(|owner| start(owner, SMALL_OWNER_BYTES_MAX)).collect();
         assert_eq!(short.len(), RESERVE_BYTES / SMALL_OWNER_BYTES_MAX);
+        assert_eq!(long.add(1), Ok(()), "the short lists do not fail the long one");
         drop(short);
         let _first = start(1, SMALL_OWNER_BYTES_MAX).unwrap();
         assert!(start(1, 1).is_none());
