@@ -65,6 +65,7 @@ pub(crate) struct Proxy {
     listeners: Budget<LISTENERS_PER_NAMESPACE_MAX>,
     sockets: Sockets,
     pub(crate) kernel: Kernel,
+    has_configured_conntrack: bool,
 }
 
 #[derive(Default)]
@@ -115,6 +116,7 @@ impl Proxy {
             listeners: Budget::default(),
             sockets,
             kernel,
+            has_configured_conntrack: false,
         }
     }
 
@@ -141,7 +143,7 @@ impl Proxy {
         if !self.options.has_foreign_cni {
             host::enable_sysctls();
         }
-        conntrack::sysctls::configure();
+        self.has_configured_conntrack = self.has_configured_conntrack || conntrack::sysctls::configure();
         self.check_routes().await;
         if self.kernel.has_lost_rules().await {
             tracing::warn!("another program has changed the rules of the service proxy; restoring them");

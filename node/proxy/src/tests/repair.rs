@@ -88,8 +88,8 @@ fn forwarding_and_bridge_filters_are_turned_on_without_a_new_pod() {
 fn connections_get_the_timeouts_of_kube_proxy_unless_the_machine_has_its_own() {
     let Some(lab) = Lab::new("timeouts") else { return };
     let prefix = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout";
-    let mut node = Node::new(&lab, Mode::Nftables);
-    let mut timeouts = || {
+    let timeouts = || {
+        let mut node = Node::new(&lab, Mode::Nftables);
         lab.block_on(node.proxy.check());
         lab.shell(&format!("cat {prefix}_established {prefix}_close_wait"))
     };
