@@ -7,6 +7,7 @@
 pub mod budget;
 pub mod cached;
 pub mod devices;
+pub mod errors;
 pub mod events;
 pub mod index;
 pub mod informer;

@@ -3,6 +3,7 @@
 use crate::plugins::default_preemption::PREEMPTION_REASON;
 use crate::pod_info::{PodInfo, nominated_node};
 use api_client::Poster;
+use api_client::errors::is_too_large;
 use api_client::events::condition_message;
 use api_client::leader::NotLeading;
 use jiff::Timestamp;
@@ -15,8 +16,8 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Parts of the store's messages for a write that exceeds a size limit. Only the message distinguishes them from its timeouts.
-const SIZE_ERRORS: [&str; 3] = ["request is too large", "message larger than max", "database space exceeded"];
+/// Part of the message of a full store. Only the message distinguishes it from a timeout.
+const NO_SPACE: &str = "database space exceeded";
 /// Retries of a request with an unknown outcome. They last at least 10 s. In a longer outage the scheduler loses its Lease,
 /// and the next one lists the pods again.
 const RETRIES_MAX: usize = 20;
@@ -80,7 +81,7 @@ pub(crate) fn is_outcome_unknown(error: &kube::Error) -> bool {
         kube::Error::Api(status) if status.message.starts_with("admission webhook ") => false,
         // A failed call of a webhook has the reason `InternalError`. Errors of the store have none.
         kube::Error::Api(status) if status.code == 500 => {
-            status.reason != "InternalError" && !SIZE_ERRORS.into_iter().any(|text| status.message.contains(text))
+            status.reason != "InternalError" && !is_too_large(status) && !status.message.contains(NO_SPACE)
         }
         kube::Error::Api(status) => status.code > 500,
         kube::Error::Service(error) => !error.is::<NotLeading>(),

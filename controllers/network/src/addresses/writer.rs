@@ -2,6 +2,7 @@
 
 use super::{BATCH_DELAY, FAILED};
 use crate::Context;
+use api_client::errors::is_too_large;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
@@ -24,8 +25,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const TOO_LARGE_DELAY: Duration = Duration::from_secs(300);
 /// Time for publishing the complete status, which makes the withdrawal unnecessary.
 const WITHDRAWAL_DELAY: Duration = Duration::from_secs(1);
-/// Messages of etcd and gRPC. The API server returns them with the code 500.
-const SIZE_ERRORS: [&str; 2] = ["request is too large", "message larger than max"];
 const POINTS: &str = "/status/loadBalancer/ingress";
 
 pub(super) enum Mode<K, P> {
@@ -100,8 +99,7 @@ where
         if !(self.is_withdrawing() && code(&error) == Some(422)) {
             self.context.recorder.event(object, Level::Warning, FAILED, format!("Failed to write the status: {cause}"));
         }
-        let is_too_large = code(&error) == Some(413) || SIZE_ERRORS.iter().any(|message| cause.contains(message));
-        if is_too_large && !self.is_withdrawing() {
+        if matches!(&error, kube::Error::Api(status) if is_too_large(status)) && !self.is_withdrawing() {
             return Ok(Next::After(TOO_LARGE_DELAY));
         }
         // Limits the backoff, since the shorter of two delays applies.
