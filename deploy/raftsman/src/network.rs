@@ -8,7 +8,8 @@ use daemon::Supervisor;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::WatchParams;
 use kube::{Api, Client};
-use node_proxy::{firewall, host};
+use node_proxy::firewall::{self, PodRead};
+use node_proxy::host;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -168,17 +169,21 @@ async fn start_firewall(
     let recorder = Recorder::start(client.clone(), "raftsman-firewall", supervisor).on_host(&config.node.name);
     let api = Api::namespaced(client, isolation::NAMESPACE);
     let resolved = Informer::start(api, WatchParams::default().labels(isolation::LABEL), supervisor);
-    let read_pod = move |key: Key| {
-        let pods = Api::<Pod>::namespaced(node_client.clone(), &key.namespace);
-        async move {
-            let read = pods.get_metadata(&key.name).await;
-            // Expected for a deleted pod.
-            let found = read.inspect_err(|error| tracing::debug!(%key, %error, "failed to read an isolated pod"));
-            Some(Pod { metadata: found.ok()?.metadata, ..Pod::default() })
-        }
-    };
+    let read_pod = move |key| read_pod(node_client.clone(), key);
     let node = config.node.name.clone();
     Ok(firewall::start(&resolved, node, sandboxes, enforcement, read_pod, recorder, supervisor).await)
+}
+
+async fn read_pod(client: Client, key: Key) -> PodRead {
+    match Api::<Pod>::namespaced(client, &key.namespace).get_metadata(&key.name).await {
+        Ok(found) => PodRead::Found(Box::new(Pod { metadata: found.metadata, ..Pod::default() })),
+        // The Node authorizer returns 403 for a pod that is not on this node, but only after its cache has caught up.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => PodRead::Absent,
+        Err(error) => {
+            tracing::debug!(%key, %error, "failed to read an isolated pod; retrying");
+            PodRead::Failed
+        }
+    }
 }
 
 fn has_foreign_cni(config: &Config) -> bool {
@@ -258,6 +263,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn only_403_and_404_show_that_a_pod_is_absent() {
+        let server = api_client::testing::Server::default();
+        for (code, is_absent) in [(401, false), (403, true), (404, true), (429, false), (500, false)] {
+            server.fail_requests(Some(code));
+            let read = tokio::time::timeout(Duration::from_secs(60), read_pod(server.client(), Key::new("n", "p")));
+            assert_eq!(matches!(read.await.unwrap(), PodRead::Absent), is_absent, "{code}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_busy_network_lock_is_retried_for_a_limited_time() {
         for (kind, failures, wanted) in [
             (ErrorKind::WouldBlock, LOCK_RETRIES_MAX, Ok(())),
@@ -283,7 +298,7 @@ mod tests {
             "n".to_owned(),
             sandboxes,
             enforcement,
-            |_| async { None },
+            |_| async { PodRead::Absent },
             recorder,
             &supervisor,
         );

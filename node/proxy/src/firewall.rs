@@ -7,6 +7,7 @@ mod rules;
 mod selection;
 
 pub(crate) use flows::forget_flows;
+pub use held::PodRead;
 
 use crate::command::{Error, run};
 use crate::nftables::{execute, has_chain, removal, version_chain};
@@ -16,7 +17,7 @@ use api_client::isolation::{Enforcement, Policy, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use held::Held;
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use rules::Isolated;
 use selection::Selection;
 use std::collections::BTreeMap;
@@ -39,8 +40,8 @@ type Policies = BTreeMap<Key, Arc<Policy>>;
 ///
 /// The returned channel holds false from a failed or slow update until the next successful one. New pods would not be isolated then.
 /// `enforcement` gets the selectors of all policies, and the policies of each successful update.
-/// `read_pod` reads at least the metadata of a pod from the API server, without a cache. It returns `None` after any error.
-pub async fn start<F: Future<Output = Option<Pod>> + Send + 'static>(
+/// `read_pod` reads at least the metadata of a pod from the API server, without a cache.
+pub async fn start<F: Future<Output = PodRead> + Send + 'static>(
     resolved: &Arc<Informer<ConfigMap>>,
     node: String,
     mut sandboxes: watch::Receiver<SandboxAddresses>,
@@ -155,19 +156,22 @@ async fn update(
     enforcement: &watch::Sender<Enforcement>,
 ) -> Result<(Selection, Applied), Error> {
     let (keys, policies): (Vec<Key>, Vec<Arc<Policy>>) = policies.into_iter().unzip();
+    held.inherit(|chain| async move { run(&format!("nft list chain {TABLE} {chain}"), "").await }).await?;
     // A copy, because the workers of pods wait for the lock of the channel.
     let addresses = sandboxes.borrow_and_update().clone();
+    let is_complete = addresses.is_complete();
     let confine = move || {
         let selection = Selection::new(&policies, &addresses);
         let confined = addresses.without_foreign_addresses(policies);
-        (selection, rules::isolated(&confined), confined)
+        (selection, held::listed(&confined), confined)
     };
     let (selection, listed, confined) = spawn_blocking(confine).await?;
-    let applied = apply(&confined, held.plan(&listed, sandboxes).await).await?;
+    let planned = held.plan(&listed, sandboxes);
+    let applied = apply(&confined, planned).await?;
     let confined = keys.into_iter().zip(confined).collect();
     enforcement.send_modify(|state| state.set_applied(confined));
     // Afterwards, because held addresses must not be checked against the policies that still listed them.
-    held.commit(listed, &applied.held);
+    held.commit(listed, &applied.held, is_complete);
     Ok((selection, applied))
 }
 

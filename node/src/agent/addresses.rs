@@ -3,6 +3,7 @@
 use crate::pods::observed::Observed;
 use crate::pods::worker::Shared;
 use crate::tasks;
+use api_client::Key;
 use daemon::{OnError, Supervisor, TaskKind};
 use node_cri::{Error, Runtime};
 use std::net::IpAddr;
@@ -31,8 +32,8 @@ async fn report(shared: Arc<Shared>) {
     }
 }
 
-/// The UID, namespace and addresses of each sandbox that is ready or has running containers.
-async fn list(runtime: &dyn Runtime) -> Result<Vec<(String, String, Vec<IpAddr>)>, Error> {
+/// The UID, key and addresses of each sandbox that is ready or has running containers.
+async fn list(runtime: &dyn Runtime) -> Result<Vec<(String, Key, Vec<IpAddr>)>, Error> {
     let mut found = Vec::new();
     for mut sandbox in runtime.list_pod_sandboxes(None).await? {
         if !sandbox.ready {
@@ -42,7 +43,8 @@ async fn list(runtime: &dyn Runtime) -> Result<Vec<(String, String, Vec<IpAddr>)
             // The list has only the addresses of ready sandboxes.
             sandbox = runtime.pod_sandbox_status(&sandbox.id).await?;
         }
-        found.push((sandbox.uid, sandbox.namespace, sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect()));
+        let addresses = sandbox.ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+        found.push((sandbox.uid, Key::new(sandbox.namespace, sandbox.name), addresses));
     }
     Ok(found)
 }

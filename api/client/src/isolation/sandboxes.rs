@@ -19,10 +19,8 @@ pub struct SandboxPod {
 
 #[derive(Clone, Debug, Default)]
 pub struct SandboxAddresses {
-    /// Namespace and addresses, by the UID of the pod.
-    pods: BTreeMap<String, (String, Vec<IpAddr>)>,
-    /// The entries of `pods` that have had a worker, by UID.
-    identities: BTreeMap<String, Arc<SandboxPod>>,
+    /// By the UID of the pod.
+    pods: BTreeMap<String, (SandboxPod, Vec<IpAddr>)>,
     /// True after [`Self::complete`].
     is_complete: bool,
     /// The UIDs that were removed before [`Self::complete`], whose list can be older.
@@ -37,29 +35,34 @@ impl SandboxAddresses {
         if addresses.is_empty() {
             return self.remove(uid);
         }
-        let entry = (namespace.to_owned(), addresses);
-        let is_changed = self.pods.insert(uid.to_owned(), entry.clone()) != Some(entry);
+        let pod = SandboxPod { key: Key::new(namespace, ""), uid: uid.to_owned(), is_static: false };
+        let is_changed = self.pods.get(uid).is_none_or(|old| old.0.key.namespace != namespace || old.1 != addresses);
         if is_changed {
+            self.pods.insert(uid.to_owned(), (pod, addresses));
             self.index_owners();
         }
         is_changed
     }
 
-    /// Records the name of a pod that has addresses.
+    /// Records the name of a pod that has addresses. Must follow each [`Self::set`].
     pub fn set_pod(&mut self, uid: &str, name: &str, is_static: bool) {
-        let Some((namespace, _)) = self.pods.get(uid) else { return };
-        let pod = SandboxPod { key: Key::new(namespace.as_str(), name), uid: uid.to_owned(), is_static };
-        self.identities.insert(uid.to_owned(), Arc::new(pod));
+        let Some((pod, _)) = self.pods.get_mut(uid) else { return };
+        name.clone_into(&mut pod.key.name);
+        pod.is_static = is_static;
     }
 
-    /// Adds the sandboxes that an earlier agent has left, as UID, namespace and addresses. Pods that were set or removed do not change.
-    pub fn complete(&mut self, found: impl IntoIterator<Item = (String, String, Vec<IpAddr>)>) {
+    /// Adds the sandboxes that an earlier agent has left, as UID, key and addresses. Pods that were set or removed do not change.
+    pub fn complete(&mut self, found: impl IntoIterator<Item = (String, Key, Vec<IpAddr>)>) {
         let removed = std::mem::take(&mut self.removed);
-        for (uid, namespace, addresses) in found.into_iter().filter(|(uid, ..)| !removed.contains(uid)) {
-            self.pods.entry(uid).or_insert((namespace, addresses));
+        for (uid, key, addresses) in found.into_iter().filter(|(uid, ..)| !removed.contains(uid)) {
+            self.pods.entry(uid.clone()).or_insert((SandboxPod { key, uid, is_static: false }, addresses));
         }
         self.is_complete = true;
         self.index_owners();
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     /// True if it is certain that no sandbox has the address.
@@ -68,10 +71,10 @@ impl SandboxAddresses {
     }
 
     /// The pod with this address; `None` if it is unknown, or if several pods are recorded with the address.
-    pub fn pod(&self, address: IpAddr) -> Option<Arc<SandboxPod>> {
-        let mut users = self.pods.iter().filter(|(_, (_, addresses))| addresses.contains(&address));
-        let (Some((uid, _)), None) = (users.next(), users.next()) else { return None };
-        self.identities.get(uid).cloned()
+    pub fn pod(&self, address: IpAddr) -> Option<&SandboxPod> {
+        let mut users = self.pods.values().filter(|(_, addresses)| addresses.contains(&address));
+        let (Some((pod, _)), None) = (users.next(), users.next()) else { return None };
+        Some(pod)
     }
 
     /// Returns true if the pod had addresses.
@@ -79,7 +82,6 @@ impl SandboxAddresses {
         if !self.is_complete {
             self.removed.insert(uid.to_owned());
         }
-        self.identities.remove(uid);
         let is_changed = self.pods.remove(uid).is_some();
         if is_changed {
             self.index_owners();
@@ -121,9 +123,9 @@ impl SandboxAddresses {
 
     fn index_owners(&mut self) {
         self.owners.clear();
-        for (namespace, addresses) in self.pods.values() {
+        for (pod, addresses) in self.pods.values() {
             for address in addresses {
-                self.owners.entry(*address).or_default().push(namespace.clone());
+                self.owners.entry(*address).or_default().push(pod.key.namespace.clone());
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Addresses that leave their policies while their sandbox runs.
 
 use super::lab::{BRIEF, Lab, until};
-use crate::firewall;
+use crate::firewall::{self, PodRead};
 use api_client::isolation::{DATA_KEY, Enforcement, LABEL, SandboxAddresses};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
@@ -36,7 +36,9 @@ impl<'a> Firewall<'a> {
         let (sandboxes, addresses) = watch::channel(SandboxAddresses::default());
         let (sender, enforcement) = watch::channel(Enforcement::default());
         let (stored, pods) = watch::channel(None);
-        let read_pod = move |_: Key| std::future::ready(pods.borrow().clone());
+        let read_pod = move |_: Key| {
+            std::future::ready(pods.borrow().clone().map(Box::new).map_or(PodRead::Absent, PodRead::Found))
+        };
         let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
         lab.block_on(firewall::start(&resolved, node, addresses, sender, read_pod, recorder, &supervisor));
         Self { lab, supervisor, resolved, sandboxes, enforcement, stored, version: 0 }
@@ -132,7 +134,8 @@ fn a_deleted_pod_stays_isolated_after_a_restart() {
         firewall = Firewall::start(&lab);
         firewall.assert_isolated();
     }
-    let orphan = ("uid".to_owned(), "shop".to_owned(), ADDRESSES.map(|text| text.parse::<IpAddr>().unwrap()).to_vec());
+    let orphan =
+        ("uid".to_owned(), Key::new("shop", "a"), ADDRESSES.map(|text| text.parse::<IpAddr>().unwrap()).to_vec());
     firewall.sandboxes.send_modify(|all| all.complete([orphan]));
     firewall.assert_isolated();
     firewall.sandboxes.send_modify(|all| assert!(all.remove("uid")));

@@ -196,7 +196,7 @@ fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
         node,
         sandboxes,
         sender,
-        |_| async { None },
+        |_| async { firewall::PodRead::Absent },
         recorder,
         &lab.supervisor,
     ));
@@ -222,7 +222,7 @@ fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
         node,
         sandboxes,
         sender,
-        |_| async { None },
+        |_| async { firewall::PodRead::Absent },
         recorder,
         &lab.supervisor,
     ));
