@@ -8,6 +8,7 @@ use crate::http::segments::Segmented;
 use crate::http::usage::Running;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use http_body_util::StreamBody;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Weak;
@@ -145,7 +146,12 @@ impl Body {
     /// Counts the request as running, and the response as memory of its connection, until the client has read it.
     pub(crate) fn delivered(mut self, running: Running) -> Self {
         self.kept.take().into_iter().for_each(|kept| running.usage().keep(kept));
-        self.delivery = Some(Delivery::new(running, self.is_long_running(), self.occupied_bytes()));
+        let delivery = Delivery::new(running, self.is_long_running(), self.occupied_bytes());
+        if let Err(error) = delivery.check_open() {
+            // An empty body could reach the client as a complete response.
+            return Self::boxed(StreamBody::new(futures::stream::iter([Err(error.into())])));
+        }
+        self.delivery = Some(delivery);
         self
     }
 
@@ -178,6 +184,7 @@ impl http_body::Body for Body {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = &mut *self;
         if let Some(delivery) = &mut this.delivery {
+            delivery.check_open()?;
             delivery.proceed();
             ready!(delivery.poll_ready(cx));
         }
@@ -205,7 +212,9 @@ impl http_body::Body for Body {
                     daemon::unsent::remove_forbidden_trailers(trailers);
                     delivery.count_trailers(trailers);
                 }
-                Some(Ok(frame.map_data(|bytes| delivery.count(bytes))))
+                let frame = frame.map_data(|bytes| delivery.count(bytes));
+                delivery.check_open()?;
+                Some(Ok(frame))
             }
             (frame, _) => frame,
         })

@@ -6,7 +6,7 @@
 use crate::auth::user::MASTERS;
 use crate::http::peer::Peer;
 use crate::http::throttle::{Budgets, Throttle};
-use crate::http::usage::{Client, Usage};
+use crate::http::usage::{Client, ResponseMemory, Usage};
 use crate::metrics;
 use daemon::addresses::network;
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ pub const UNAUTHENTICATED_MEMORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Limit for the [`Usage::table_bytes`] of one client at one address, except administrators. It allows 148 connections with many large
 /// requests, or 1,191 with small ones. A limit for all addresses together would close the connections of large DaemonSets.
 const TABLE_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// Interval at which the limits are enforced. In between they may be exceeded.
+/// Interval at which the limits are enforced. In between, only [`Usage::reserve_or_close`] limits the memory.
 pub const ENFORCED_EVERY: Duration = Duration::from_millis(250);
 /// Above a limit, the excess plus this fraction (1/32) of the limit is closed, so that the next connection does not exceed
 /// it again.
@@ -47,6 +47,7 @@ pub struct Connections {
     limits: Limits,
     table: Mutex<Table>,
     budgets: Arc<Budgets>,
+    response_memory: Arc<ResponseMemory>,
 }
 
 /// The limits of a table; the constants above are the defaults.
@@ -116,7 +117,7 @@ impl Connections {
             let oldest = handshakes.pop_front().and_then(|id| table.open.get(&id));
             oldest.into_iter().for_each(Open::close);
         }
-        let (id, usage) = (table.next_id, Arc::new(Usage::default()));
+        let (id, usage) = (table.next_id, Arc::new(Usage::new(Arc::clone(&self.response_memory))));
         table.next_id += 1;
         handshakes.push_back(id);
         table.open.insert(id, Open { address, usage: Arc::clone(&usage), peer: Weak::new() });

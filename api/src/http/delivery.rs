@@ -10,6 +10,7 @@ use bytes::Bytes;
 use daemon::unsent::{FrameLimit, guard_headers};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
 /// allocation per event and watch, so smaller ones count only until the connection asks for the next event. This does not apply
@@ -17,6 +18,8 @@ use std::task::{Context, Poll};
 const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
+/// Bodies and frames from this size on also need [`Usage::reserve_or_close`], unless watches share them.
+const RESERVED_BYTES_MIN: usize = 8 * 1024;
 
 /// Counts the frames of a response. The body owns it.
 #[derive(Debug)]
@@ -34,6 +37,7 @@ struct Response {
     unread: Option<u64>,
     /// Memory of the body without its frames.
     body_bytes: usize,
+    _reserved: Option<OwnedSemaphorePermit>,
     unsent_frames: FrameLimit<UNSENT_FRAMES_MAX>,
 }
 
@@ -42,8 +46,15 @@ impl Delivery {
     pub(crate) fn new(running: Running, is_long_running: bool, body_bytes: usize) -> Self {
         let unread = (!is_long_running).then(|| running.usage().ready());
         running.usage().hold(body_bytes);
-        let response = Response { running, unread, body_bytes, unsent_frames: FrameLimit::default() };
+        let reserved = reserve(running.usage(), body_bytes);
+        let response =
+            Response { running, unread, body_bytes, _reserved: reserved, unsent_frames: FrameLimit::default() };
         Self { response: Arc::new(response), latest_bytes: 0 }
+    }
+
+    /// Fails if the connection is closed. Its task may not have run yet, so the caller must free its memory and allocate no more.
+    pub(crate) fn check_open(&self) -> std::io::Result<()> {
+        if self.response.usage().is_closed() { Err(std::io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 
     /// Waits until the connection may get another frame; see [`UNSENT_FRAMES_MAX`].
@@ -85,7 +96,8 @@ impl Delivery {
             self.latest_bytes = bytes.len();
         }
         self.response.unsent_frames.hold();
-        Bytes::from_owner(Followed { bytes, share, response: Arc::clone(&self.response) })
+        let reserved = if is_shared { None } else { reserve(self.response.usage(), bytes.len()) };
+        Bytes::from_owner(Followed { bytes, share, _reserved: reserved, response: Arc::clone(&self.response) })
     }
 }
 
@@ -117,6 +129,7 @@ struct Followed {
     bytes: Bytes,
     /// `None` if the frame counts in full.
     share: Option<Arc<Share>>,
+    _reserved: Option<OwnedSemaphorePermit>,
     response: Arc<Response>,
 }
 
@@ -133,6 +146,10 @@ impl Drop for Followed {
         }
         self.response.unsent_frames.release();
     }
+}
+
+fn reserve(usage: &Usage, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    if bytes < RESERVED_BYTES_MIN { None } else { usage.reserve_or_close(bytes) }
 }
 
 /// Counts large headers of a response until they are encoded.

@@ -5,6 +5,7 @@
 use crate::auth::UserInfo;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
+use api_storage::OwnerQueues;
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -42,6 +44,9 @@ pub(super) enum Client<Name> {
     /// The address of a connection without an authenticated request.
     Address(IpAddr),
 }
+
+/// Memory for the large responses and frames of each user, with one permit per byte.
+pub(super) type ResponseMemory = OwnerQueues<{ super::connections::MEMORY_BYTES_MAX }, { usize::MAX }>;
 
 /// Counters of one connection.
 pub(crate) struct Usage {
@@ -74,6 +79,8 @@ pub(crate) struct Usage {
     blocked_since: Mutex<Option<Instant>>,
     is_draining: AtomicBool,
     close: CancellationToken,
+    /// Shared by all connections of the server.
+    response_memory: Arc<ResponseMemory>,
 }
 
 /// Responses that the client has not read completely, without those of long-running requests.
@@ -117,11 +124,28 @@ impl Default for Usage {
             blocked_since: Mutex::default(),
             is_draining: AtomicBool::default(),
             close: CancellationToken::new(),
+            response_memory: Arc::default(),
         }
     }
 }
 
 impl Usage {
+    pub(super) fn new(response_memory: Arc<ResponseMemory>) -> Self {
+        Self { response_memory, ..Self::default() }
+    }
+
+    /// Reserves memory of the user for a response, or else closes the connection. The periodic check of all connections alone is
+    /// too late: a burst of requests can allocate gigabytes before it runs.
+    pub(super) fn reserve_or_close(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let memory = self.response_memory.join(self.user().map_or("", UserInfo::owner));
+        let reserved = memory.and_then(|memory| memory.try_acquire_many_owned(bytes.try_into().ok()?).ok());
+        if reserved.is_none() && !self.is_closed() {
+            crate::metrics::connection_closed();
+            self.close();
+        }
+        reserved
+    }
+
     /// Counts a request as running until the returned value is dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> Running {
         self.has_asked.store(true, Relaxed);

@@ -126,9 +126,9 @@ impl Caller {
         Some(peer.usage.hold_until_dropped(bytes))
     }
 
-    /// True if the client has so many unread responses that further requests get 429.
+    /// True if the client has so many unread responses that further requests get 429, or if its connection is closed.
     fn reads_too_little(&self) -> bool {
-        matches!(self, Self::Peer(peer) if peer.usage.held_bytes() >= UNREAD_BYTES_MAX)
+        matches!(self, Self::Peer(peer) if peer.usage.held_bytes() >= UNREAD_BYTES_MAX || peer.usage.is_closed())
     }
 }
 

@@ -256,3 +256,35 @@ fn connections_may_be_authenticated_while_the_limits_are_enforced() {
         });
     }
 }
+
+#[tokio::test]
+async fn the_responses_of_one_client_cannot_exceed_the_limit_between_two_checks() {
+    use crate::http::{Body, BoxError};
+    use http_body_util::{BodyExt, Full};
+    const RESPONSES_MAX: usize = 32;
+    // A complete body also counts with its first piece of 1 MiB.
+    for (is_streamed, mebibytes) in [(false, 7), (true, 8)] {
+        let content = bytes::Bytes::from(vec![0; mebibytes << 20]);
+        // Returns an unread response with its first frame.
+        let respond = |entry: &Entry| {
+            let streamed = Body::boxed(Full::new(content.clone()).map_err(BoxError::from));
+            let mut body =
+                if is_streamed { streamed } else { Body::full(content.clone()) }.delivered(entry.usage().begin());
+            let frame = body.frame().now_or_never().expect("in memory").expect("a frame or an error");
+            frame.ok().map(|frame| (body, frame))
+        };
+        let connections = Arc::new(Connections::default());
+        let greedy = open(&connections, address(1), Some("pod"), 2 * RESPONSES_MAX);
+        let unread: Vec<_> = greedy.iter().filter_map(respond).collect();
+        assert_eq!([unread.len(), closed(&greedy)], [RESPONSES_MAX; 2]);
+        let is_served = |user| respond(&open(&connections, address(1), Some(user), 1)[0]).is_some();
+        drop(greedy);
+        assert_eq!(
+            ["pod", "other"].map(is_served),
+            [false, true],
+            "closed connections count until their memory is free"
+        );
+        drop(unread);
+        assert!(is_served("pod"));
+    }
+}
