@@ -4,9 +4,11 @@ mod target;
 
 use super::Call;
 use super::kubelets::{AskError, Protocol};
+use crate::auth::UserInfo;
 use crate::auth::user::ANONYMOUS;
 use crate::http::forward::{self, escape_path};
 use crate::http::{Body, BoxError, RequestBody, upgrade};
+use crate::registry::Registry;
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use api_machinery::status::Status;
@@ -15,10 +17,14 @@ use api_streams::links::{Links, Page};
 use bytes::Bytes;
 use http_body::Frame;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use tokio::task::JoinSet;
 
 const METHODS: [Method; 7] =
     [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+/// Input of a page that is rewritten in one turn of the user, whose request has no seat. Its links can make it 70 times as long.
+const TURN_BYTES: usize = 8 * 1024;
 
 impl Call<'_> {
     pub(super) async fn proxy(&self, body: RequestBody) -> Result<Response<Body>, Status> {
@@ -63,7 +69,7 @@ impl Call<'_> {
         }
         let own = headers::items(&self.head.headers, HOST).take(1).map(str::to_owned);
         let hosts = own.chain([target.to_string(), target.host]).collect();
-        Ok(with_links(response, Links { prefix: escape_path(prefix), hosts }))
+        Ok(with_links(response, Links { prefix: escape_path(prefix), hosts }, &self.handlers.registry, &self.cx.user))
     }
 
     /// Checks a request that is sent with the server's own certificate.
@@ -77,7 +83,12 @@ impl Call<'_> {
     }
 }
 
-fn with_links(mut response: Response<Body>, links: Links) -> Response<Body> {
+pub(super) fn with_links(
+    mut response: Response<Body>,
+    links: Links,
+    registry: &Arc<Registry>,
+    user: &Arc<UserInfo>,
+) -> Response<Body> {
     let is_complete = !matches!(response.status(), StatusCode::PARTIAL_CONTENT | StatusCode::SWITCHING_PROTOCOLS);
     let headers = response.headers_mut();
     if let Some(location) = headers.get(LOCATION).and_then(|location| links.rewrite(location.to_str().ok()?)) {
@@ -87,7 +98,9 @@ fn with_links(mut response: Response<Body>, links: Links) -> Response<Body> {
         return response;
     }
     headers.remove(CONTENT_LENGTH);
-    response.map(|body| Body::boxed(Rewritten { body, page: Some(Page::new(links)) }))
+    let (page, registry, user) = (Some(Page::new(links)), Arc::clone(registry), Arc::clone(user));
+    response
+        .map(|body| Body::boxed(Rewritten { body, page, input: Bytes::new(), turn: JoinSet::new(), registry, user }))
 }
 
 fn names_html(headers: &HeaderMap, name: HeaderName) -> bool {
@@ -102,6 +115,12 @@ struct Rewritten {
     body: Body,
     /// `None` at the end.
     page: Option<Page>,
+    /// The rest of the latest frame.
+    input: Bytes,
+    /// The task that waits for the next turn. The body itself would keep its turn while its client does not read.
+    turn: JoinSet<()>,
+    registry: Arc<Registry>,
+    user: Arc<UserInfo>,
 }
 
 impl http_body::Body for Rewritten {
@@ -111,10 +130,18 @@ impl http_body::Body for Rewritten {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         let Some(page) = &mut this.page else { return Poll::Ready(None) };
-        let output = match ready!(Pin::new(&mut this.body).poll_frame(cx)?) {
-            Some(frame) => Some(page.push(&frame.into_data().unwrap_or_default())),
-            None => this.page.take().map(Page::finish),
-        };
-        Poll::Ready(output.map(|output| Ok(Frame::data(output.into()))))
+        if this.turn.is_empty() {
+            if this.input.is_empty() {
+                let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(cx)?) else {
+                    return Poll::Ready(this.page.take().map(|page| Ok(Frame::data(page.finish().into()))));
+                };
+                this.input = frame.into_data().unwrap_or_default();
+            }
+            let (registry, user) = (Arc::clone(&this.registry), Arc::clone(&this.user));
+            this.turn.spawn(async move { registry.wait_for_turn(&user).await });
+        }
+        ready!(this.turn.poll_join_next(cx));
+        let piece = this.input.split_to(this.input.len().min(TURN_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(page.push(&piece).into()))))
     }
 }

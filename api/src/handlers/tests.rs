@@ -25,6 +25,7 @@ mod permissions;
 mod plugins;
 mod policies;
 mod protobuf;
+mod proxied_pages;
 mod quotas;
 mod reads;
 mod security;

@@ -1,0 +1,21 @@
+//! Links in the pages that a proxy returns.
+
+use super::*;
+use crate::handlers::proxy::with_links;
+use api_streams::links::Links;
+
+#[tokio::test]
+async fn the_pages_of_a_user_are_rewritten_in_turns() {
+    const PAGES: usize = 25;
+    let server = Server::start().await;
+    let page = |prefix: &str| format!(r#"<a href="{prefix}/next">"#).repeat(2_000);
+    let rewrite = |_| {
+        let response =
+            ::http::Response::builder().header("content-type", "text/html").body(crate::http::Body::full(page("")));
+        let links = Links { prefix: "/proxy".into(), hosts: Vec::new() };
+        with_links(response.unwrap(), links, &server.handlers.registry, &server.user).into_body().collect()
+    };
+    let (pages, polls) = count_polls(futures::future::join_all((0..PAGES).map(rewrite))).await;
+    assert!(pages.into_iter().all(|sent| sent.unwrap().to_bytes() == page("/proxy")));
+    assert!(polls >= PAGES, "{polls} polls");
+}
