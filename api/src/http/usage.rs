@@ -36,6 +36,9 @@ const UNAUTHENTICATED_INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// parser does not keep. Go's client sends one per 157 bytes.
 const SENT_PER_ACKNOWLEDGED_BYTE: usize = 64;
 
+/// Limit of [`Usage::reserve_or_close`]. It is above that of the periodic check, which closes the largest connections instead of the next one.
+pub(super) const USER_RESPONSE_BYTES_MAX: usize = super::connections::MEMORY_BYTES_MAX * 3 / 2;
+
 /// The client that a connection is counted for. `Name` is a borrowed or an owned string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Client<Name> {
@@ -46,7 +49,7 @@ pub(super) enum Client<Name> {
 }
 
 /// Memory for the large responses and frames of each user, with one permit per byte.
-pub(super) type ResponseMemory = OwnerQueues<{ super::connections::MEMORY_BYTES_MAX }, { usize::MAX }>;
+pub(super) type ResponseMemory = OwnerQueues<USER_RESPONSE_BYTES_MAX, { usize::MAX }>;
 
 /// Counters of one connection.
 pub(crate) struct Usage {

@@ -261,7 +261,7 @@ fn connections_may_be_authenticated_while_the_limits_are_enforced() {
 async fn the_responses_of_one_client_cannot_exceed_the_limit_between_two_checks() {
     use crate::http::{Body, BoxError};
     use http_body_util::{BodyExt, Full};
-    const RESPONSES_MAX: usize = 32;
+    const RESPONSES_MAX: usize = crate::http::usage::USER_RESPONSE_BYTES_MAX / (8 << 20);
     // A complete body also counts with its first piece of 1 MiB.
     for (is_streamed, mebibytes) in [(false, 7), (true, 8)] {
         let content = bytes::Bytes::from(vec![0; mebibytes << 20]);
