@@ -117,7 +117,7 @@ struct Rewritten {
     page: Option<Page>,
     /// The rest of the latest frame.
     input: Bytes,
-    /// The task that waits for the next turn. The body itself would keep its turn while its client does not read.
+    /// The task that waits for the next turn. Without a task, a client that stops reading would hold the turn.
     turn: JoinSet<()>,
     registry: Arc<Registry>,
     user: Arc<UserInfo>,

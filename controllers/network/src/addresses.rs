@@ -59,7 +59,8 @@ struct Controller {
     classes: Arc<Informer<IngressClass>>,
     ingress_writer: Arc<Writer<Ingress, IngressLoadBalancerIngress>>,
     service_writer: Arc<Writer<Service, LoadBalancerIngress>>,
-    /// The proxies trust the status, and the owner of a Service can make the writes of `service_writer` fail or wait.
+    /// Removes outdated addresses and ports from the status, so that the proxies stop forwarding them.
+    /// It is separate because the owner of a Service can make the writes of `service_writer` fail or wait.
     withdrawal_writer: Arc<Writer<Service, LoadBalancerIngress>>,
 }
 

@@ -38,7 +38,8 @@ impl Csi {
         }
     }
 
-    /// Returns the name of a volume of the pod whose attachment exceeds the limit of such a driver, and updates that limit.
+    /// Returns the name of a volume of the pod that failed to attach with `ResourceExhausted`, and reads its driver's limit again.
+    /// Only drivers with `nodeAllocatableUpdatePeriodSeconds` are checked.
     pub(crate) async fn check_limits(&self, uid: &str) -> Option<String> {
         let (root, uid) = (self.root.clone(), uid.to_owned());
         let records = blocking(move || Ok(Record::of_pod(&root, &uid))).await.ok()?;

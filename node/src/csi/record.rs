@@ -157,7 +157,7 @@ impl Record {
     }
 }
 
-/// Removes the empty staging folders that none of the records of all pods names. A crash at the end of unstaging leaves such a folder,
+/// Removes the empty staging folders that no pod's record refers to. A crash at the end of unstaging leaves such a folder,
 /// and its volume would count as staged.
 pub(super) fn remove_unused_staging<'a>(root: &Path, records: impl Iterator<Item = &'a Record>) {
     let used: BTreeSet<PathBuf> = records.map(|record| root.join(record.staging())).collect();

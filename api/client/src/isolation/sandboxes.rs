@@ -23,7 +23,7 @@ pub struct SandboxAddresses {
     pods: BTreeMap<String, (SandboxPod, Vec<IpAddr>)>,
     /// True after [`Self::complete`].
     is_complete: bool,
-    /// The UIDs that were removed before [`Self::complete`], whose list can be older.
+    /// UIDs removed before [`Self::complete`]. That call skips them, because its list of sandboxes can be older than the removal.
     removed: HashSet<String>,
     /// For each address, the namespaces of the sandboxes that use it.
     owners: BTreeMap<IpAddr, Vec<String>>,

@@ -33,7 +33,7 @@ const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 /// An empty deflate block that is marked as the last one.
 const LAST_BLOCK: [u8; 2] = [3, 0];
 
-/// A task prepares each frame. The body itself would keep its turn while its client does not read.
+/// A compressed response body. Each frame is compressed in a task, so that a client that stops reading cannot hold a turn.
 pub(super) struct GzipBody {
     /// `None` while the task has it, and at the end.
     gzip: Option<Box<Gzip>>,

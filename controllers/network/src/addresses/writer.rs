@@ -30,7 +30,7 @@ const POINTS: &str = "/status/loadBalancer/ingress";
 pub(super) enum Mode<K, P> {
     /// Writes only if the object is unchanged.
     Publish,
-    /// Writes if the object still has the entries that the function returns, so that updates by its owner cause no conflict.
+    /// Removes outdated entries if the published ones, which the function returns, are unchanged. Other updates cause no conflict.
     /// The uid alone is not enough: the write could restore entries after the Service has changed its type and class.
     Withdraw(fn(&K) -> &[P]),
 }
