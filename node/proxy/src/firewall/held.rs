@@ -218,9 +218,12 @@ fn may_release(pod: &SandboxPod, read: &PodRead, address: IpAddr, since: Instant
         let uid = if pod.is_static { annotation(stored, MIRROR_ANNOTATION) } else { stored.metadata.uid.as_deref() };
         uid == Some(pod.uid.as_str())
     };
+    let is_mirror_overdue = pod.is_static && since.elapsed() >= MIRROR_WAIT;
     match read {
-        PodRead::Found(stored) if is_same(stored) => enforcement.check(stored, &[address]).is_ok(),
-        PodRead::Found(_) | PodRead::Absent => pod.is_static && since.elapsed() >= MIRROR_WAIT,
+        PodRead::Found(stored) => {
+            (is_same(stored) || is_mirror_overdue) && enforcement.check(stored, &[address]).is_ok()
+        }
+        PodRead::Absent => is_mirror_overdue,
         PodRead::Failed => false,
     }
 }

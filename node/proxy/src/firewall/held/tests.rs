@@ -12,6 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Node {
     held: Held,
     sandboxes: watch::Sender<SandboxAddresses>,
+    enforcement: watch::Sender<Enforcement>,
 }
 
 fn address(host: u8) -> IpAddr {
@@ -54,7 +55,7 @@ impl Node {
 
     /// Returns the number of entries that are still held after this time.
     async fn release<F: Future<Output = PodRead>>(&self, time: Duration, read_pod: impl Fn(Key) -> F) -> usize {
-        let enforcement = watch::channel(Enforcement::default()).1;
+        let enforcement = self.enforcement.subscribe();
         let releasing = self.held.clone().keep_releasing(self.sandboxes.subscribe(), enforcement, read_pod);
         timeout(time, releasing).await.unwrap_err();
         self.held.0.borrow().held.len()
@@ -128,6 +129,15 @@ async fn a_static_pod_is_released_only_by_its_mirror_or_a_certain_absence() {
         let read = |_| async { if let Some(read) = &response { read.clone() } else { pending().await } };
         assert_eq!([node.release(SECOND, read).await, node.release(60 * SECOND, read).await], held, "{response:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_static_pod_stays_isolated_while_a_policy_selects_the_new_mirror() {
+    let node = Node::holding(&[("a", 1)]);
+    node.sandboxes.send_modify(|all| all.set_pod("1", "1", true));
+    node.enforcement.send_if_modified(|all| all.set_selector(Key::new("a", "all"), from_value(json!({})).unwrap()));
+    let read = |_| ready(found(&json!({"namespace": "a", "annotations": {MIRROR_ANNOTATION: "new"}})));
+    assert_eq!(node.release(60 * SECOND, read).await, 2);
 }
 
 #[tokio::test(start_paused = true)]
