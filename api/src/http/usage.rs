@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -84,6 +84,8 @@ pub(crate) struct Usage {
     close: CancellationToken,
     /// Shared by all connections of the server.
     response_memory: Arc<ResponseMemory>,
+    /// The part of `response_memory` that belongs to `user`. It is kept, because the lookup takes a lock of all connections.
+    user_memory: OnceLock<Arc<Semaphore>>,
 }
 
 /// Responses that the client has not read completely, without those of long-running requests.
@@ -128,6 +130,7 @@ impl Default for Usage {
             is_draining: AtomicBool::default(),
             close: CancellationToken::new(),
             response_memory: Arc::default(),
+            user_memory: OnceLock::new(),
         }
     }
 }
@@ -140,8 +143,12 @@ impl Usage {
     /// Reserves memory of the user for a response, or else closes the connection. The periodic check of all connections alone is
     /// too late: a burst of requests can allocate gigabytes before it runs.
     pub(super) fn reserve_or_close(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let memory = self.response_memory.join(self.user().map_or("", UserInfo::owner));
-        let reserved = memory.and_then(|memory| memory.try_acquire_many_owned(bytes.try_into().ok()?).ok());
+        let join = |owner| self.response_memory.join(owner).expect("the number of references has no limit");
+        let memory = match self.user() {
+            Some(user) => Arc::clone(self.user_memory.get_or_init(|| join(user.owner()))),
+            None => join(""),
+        };
+        let reserved = bytes.try_into().ok().and_then(|bytes| memory.try_acquire_many_owned(bytes).ok());
         if reserved.is_none() && !self.is_closed() {
             crate::metrics::connection_closed();
             self.close();
