@@ -22,7 +22,7 @@ mod records;
 pub mod request_body;
 pub mod respond;
 pub(crate) mod segments;
-mod shared_frames;
+pub(crate) mod shared_frames;
 mod throttle;
 pub mod tls;
 mod unauthenticated;

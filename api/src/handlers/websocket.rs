@@ -3,6 +3,7 @@
 use super::Call;
 use super::negotiate::Encoding;
 use crate::http::body::Kept;
+use crate::http::shared_frames::Share;
 use crate::http::{Body, upgrade};
 use ::http::{HeaderMap, Response};
 use api_machinery::status::{Status, reason};
@@ -10,8 +11,8 @@ use api_streams::websocket::{self, Format};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 const BINARY: &str = "binary.k8s.io";
@@ -80,10 +81,10 @@ struct Messages {
 impl Messages {
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         while self.frame.is_empty() {
-            self.unsent.frame_bytes.store(0, Relaxed);
+            self.unsent.set_frame(&self.frame);
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             self.frame = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
-            self.unsent.frame_bytes.store(self.frame.len(), Relaxed);
+            self.unsent.set_frame(&self.frame);
         }
         Ok(Some(((self.split)(&mut self.frame), self)))
     }
@@ -91,20 +92,26 @@ impl Messages {
 
 /// The frame that is being sent, and what the body keeps. They count as memory of the connection.
 struct Unsent {
-    frame_bytes: AtomicUsize,
+    /// The length of the frame, and the part that counts instead if watches share it.
+    frame: Mutex<(usize, Option<Share>)>,
     of_body: Option<Weak<dyn Kept>>,
 }
 
 impl Unsent {
     fn of(body: &Body) -> Self {
-        Self { frame_bytes: AtomicUsize::new(0), of_body: body.kept() }
+        Self { frame: Mutex::default(), of_body: body.kept() }
+    }
+
+    fn set_frame(&self, frame: &Bytes) {
+        *self.frame.lock() = (frame.len(), Share::of(frame));
     }
 }
 
 impl Kept for Unsent {
     fn kept_bytes(&self) -> usize {
         let of_body = self.of_body.as_ref().and_then(Weak::upgrade).map_or(0, |kept| kept.kept_bytes());
-        self.frame_bytes.load(Relaxed) + of_body
+        let (frame_bytes, share) = &*self.frame.lock();
+        share.as_ref().map_or(*frame_bytes, Share::kept_bytes) + of_body
     }
 }
 
@@ -116,4 +123,23 @@ fn first_line(frame: &mut Bytes) -> Bytes {
 fn first_protobuf_event(frame: &mut Bytes) -> Bytes {
     let length = frame.get_u32();
     frame.split_to(length as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_event_is_divided_among_the_websockets_that_have_not_sent_it() {
+        let event = Bytes::from(vec![b'x'; 100_000]);
+        let begin = async || {
+            let body = Body::full(event.clone());
+            let unsent = Arc::new(Unsent::of(&body));
+            Messages { body, split: first_line, frame: Bytes::new(), unsent }.next().await.unwrap().unwrap().1
+        };
+        let (fast, slow) = (begin().await, begin().await);
+        assert_eq!(slow.unsent.kept_bytes(), 50_000);
+        assert!(fast.next().await.unwrap().is_none());
+        assert_eq!(slow.unsent.kept_bytes(), 100_000);
+    }
 }

@@ -3,7 +3,7 @@
 //! The end of the body is too early for that: HTTP/2 buffers the frames for which the client's flow-control window is too
 //! small.
 
-use crate::http::shared_frames::Share;
+use crate::http::shared_frames::{DIVIDED_BYTES_MIN, Share};
 use crate::http::usage::{Running, Usage};
 use ::http::HeaderMap;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
 /// allocation per event and watch, so smaller ones count only until the connection asks for the next event. This does not apply
 /// while the socket is full, because h2 would then queue hundreds of them for each watch.
-const FOLLOWED_BYTES_MIN: usize = 16 * 1024;
+const FOLLOWED_BYTES_MIN: usize = DIVIDED_BYTES_MIN;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
 /// Bodies and frames from this size on also need [`Usage::reserve_or_close`], unless watches share them.
@@ -81,10 +81,10 @@ impl Delivery {
     pub(crate) fn count(&mut self, bytes: Bytes) -> Bytes {
         let is_long_running = self.response.unread.is_none();
         let is_shared = is_long_running && !bytes.is_unique();
-        let share =
-            (is_shared && bytes.len() >= FOLLOWED_BYTES_MIN).then(|| Share::new(self.response.usage(), bytes.clone()));
-        if share.is_none() {
-            self.response.usage().hold(bytes.len());
+        let share = if is_shared { Share::of(&bytes).map(Arc::new) } else { None };
+        match &share {
+            Some(share) => self.response.usage().keep(Arc::<Share>::downgrade(share)),
+            None => self.response.usage().hold(bytes.len()),
         }
         // Empty frames are followed, because flow control does not limit their number.
         let is_small = (1..FOLLOWED_BYTES_MIN).contains(&bytes.len());

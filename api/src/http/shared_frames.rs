@@ -3,11 +3,12 @@
 //! If it counted in full for each, one large object with many watchers would make the server close their connections.
 
 use crate::http::body::Kept;
-use crate::http::usage::Usage;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+
+/// Shorter frames count in full.
+pub(super) const DIVIDED_BYTES_MIN: usize = 16 * 1024;
 
 /// Address and length of a frame.
 type Buffer = (usize, usize);
@@ -16,15 +17,17 @@ type Buffer = (usize, usize);
 static SHARES: Mutex<BTreeMap<Buffer, usize>> = Mutex::new(BTreeMap::new());
 
 /// One response's part of a frame. It keeps the frame, so that no other one gets its address.
-pub(super) struct Share(Bytes);
+pub(crate) struct Share(Bytes);
 
 impl Share {
-    /// Counts for the connection until the result is dropped.
-    pub(super) fn new(connection: &Usage, frame: Bytes) -> Arc<Self> {
-        let share = Arc::new(Self(frame));
+    /// `None` if the frame counts in full, because it is short or has no other owner.
+    pub(crate) fn of(frame: &Bytes) -> Option<Self> {
+        if frame.len() < DIVIDED_BYTES_MIN || frame.is_unique() {
+            return None;
+        }
+        let share = Self(frame.clone());
         *SHARES.lock().entry(share.buffer()).or_default() += 1;
-        connection.keep(Arc::<Self>::downgrade(&share));
-        share
+        Some(share)
     }
 
     fn buffer(&self) -> Buffer {
