@@ -12,16 +12,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio::task::JoinSet;
 
-/// A body of these pieces with a total length of at least `bytes_min`.
-pub(super) fn body<I, E>(pieces: I, bytes_min: usize) -> Body
-where
-    I: Iterator<Item = Result<Bytes, E>> + Unpin + Send + 'static,
-    E: Into<BoxError>,
-{
-    Body::boxed(Pieces { pieces, bytes_min, must_yield: false })
-}
-
-/// As [`body`], if a piece can take long because it parses objects. Each is generated in a turn of the user.
+/// A body of these pieces with a total length of at least `bytes_min`. Each is generated in a turn of the user.
 pub(super) fn in_turns<I, E>(pieces: I, bytes_min: usize, registry: &Arc<Registry>, user: &Arc<UserInfo>) -> Body
 where
     I: Iterator<Item = Result<Bytes, E>> + Send + 'static,
@@ -33,39 +24,6 @@ where
     let kept: Weak<dyn Kept> = Arc::<WorkingBytes>::downgrade(&finished);
     let body = InTurns { pieces: Some(pieces), running: JoinSet::new(), finished, registry, user, bytes_min };
     Body::boxed(body).keeping(Some(kept))
-}
-
-struct Pieces<I> {
-    pieces: I,
-    /// The decision to compress, made before the first piece, depends on it.
-    bytes_min: usize,
-    /// True after each piece. Compressed pieces rarely fill the socket, so the task would otherwise run for long without yielding.
-    must_yield: bool,
-}
-
-impl<I, E> http_body::Body for Pieces<I>
-where
-    I: Iterator<Item = Result<Bytes, E>> + Unpin,
-    E: Into<BoxError>,
-{
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if std::mem::take(&mut self.must_yield) {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
-        }
-        self.bytes_min = 0;
-        self.must_yield = true;
-        Poll::Ready(self.pieces.next().map(|piece| piece.map(Frame::data).map_err(Into::into)))
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        let mut hint = SizeHint::default();
-        hint.set_lower(self.bytes_min as u64);
-        hint
-    }
 }
 
 type AnyPieces = Box<dyn Iterator<Item = Result<Bytes, BoxError>> + Send>;
@@ -80,6 +38,7 @@ struct InTurns {
     finished: Arc<WorkingBytes>,
     registry: Arc<Registry>,
     user: Arc<UserInfo>,
+    /// The decision to compress, made before the first piece, depends on it.
     bytes_min: usize,
 }
 

@@ -1,12 +1,12 @@
 //! Indents JSON bytes without parsing them, for `?pretty=true` and clients such as curl.
 
-use crate::http::{Body, BoxError};
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::http::BoxError;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Bytes of JSON that are indented as one piece.
-const PIECE_BYTES: usize = 64 * 1024;
+/// A piece ends when it has this length after indenting.
+const PIECE_BYTES: usize = 128 * 1024;
 /// Longer results are indented while they are sent. Deeply nested JSON can become more than 100 times as long.
-const WHOLE_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(super) const WHOLE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// True if the response must be indented. The `pretty` parameter decides, or else the User-Agent, as in kube-apiserver.
 pub fn wanted(query: &crate::http::Query, headers: &http::HeaderMap) -> bool {
@@ -20,21 +20,13 @@ pub fn wanted(query: &crate::http::Query, headers: &http::HeaderMap) -> bool {
 
 /// Indents by two spaces per level, like Go's `json.Indent`.
 pub fn indent(json: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(json.len() * 3 / 2);
-    Indenter::default().append(json, &mut out);
-    out.freeze()
+    Indenter::default().indent_up_to(json, usize::MAX).0
 }
 
-/// The indented document as a body, which is completely in memory only if it is short.
-pub(super) fn body(json: Bytes) -> Body {
-    let (mut indenter, mut out) = (Indenter::default(), BytesMut::with_capacity(json.len() * 3 / 2));
-    for piece in json.chunks(PIECE_BYTES) {
-        indenter.append(piece, &mut out);
-        if out.len() > WHOLE_BYTES_MAX {
-            return super::pieces::body(Pieces::new(json.clone()), out.len()).occupying(json.len());
-        }
-    }
-    Body::full(out.freeze())
+/// The indented document; `None` if it is so long that it needs [`Pieces`].
+pub(super) fn indent_if_short(json: &[u8]) -> Option<Bytes> {
+    let (out, read_bytes) = Indenter::default().indent_up_to(json, WHOLE_BYTES_MAX);
+    (read_bytes == json.len()).then_some(out)
 }
 
 /// Parser state between two bytes of a document.
@@ -63,18 +55,21 @@ impl Iterator for Pieces {
     type Item = Result<Bytes, BoxError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let piece = self.json.split_to(self.json.len().min(PIECE_BYTES));
-        let mut out = BytesMut::with_capacity(piece.len() * 3 / 2);
-        self.indenter.append(&piece, &mut out);
-        (!piece.is_empty()).then(|| Ok(out.freeze()))
+        let (piece, read_bytes) = self.indenter.indent_up_to(&self.json, PIECE_BYTES);
+        self.json.advance(read_bytes);
+        (read_bytes > 0).then_some(Ok(piece))
     }
 }
 
 impl Indenter {
-    fn append(&mut self, json: &[u8], out: &mut BytesMut) {
-        for &byte in json {
-            self.append_byte(byte, out);
+    /// Indents until the result reaches `limit_bytes`. Also returns how many bytes of `json` it covers.
+    fn indent_up_to(&mut self, json: &[u8], limit_bytes: usize) -> (Bytes, usize) {
+        let (mut out, mut read_bytes) = (BytesMut::with_capacity(json.len().min(limit_bytes) * 3 / 2), 0);
+        while read_bytes < json.len() && out.len() < limit_bytes {
+            self.append_byte(json[read_bytes], &mut out);
+            read_bytes += 1;
         }
+        (out.freeze(), read_bytes)
     }
 
     fn append_byte(&mut self, byte: u8, out: &mut BytesMut) {
@@ -117,8 +112,6 @@ impl Indenter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
-    use http_body_util::BodyExt;
 
     #[test]
     fn json_is_indented_as_go_indents_it() {
@@ -132,18 +125,16 @@ mod tests {
         format!("{}{}0{}", "[".repeat(115), "0,".repeat(50_000), "]".repeat(115)).into()
     }
 
-    #[tokio::test]
-    async fn only_a_long_result_is_indented_while_it_is_sent() {
-        assert_eq!(body(Bytes::from_static(b"[1]")).whole(), Some(indent(b"[1]")));
-        let long = body(deep_json());
-        assert!(!long.is_whole());
-        assert!(long.collect().await.unwrap().to_bytes() == indent(&deep_json()));
+    #[test]
+    fn only_a_long_result_is_indented_while_it_is_sent() {
+        assert_eq!(indent_if_short(b"[1]"), Some(indent(b"[1]")));
+        assert!(indent_if_short(&deep_json()).is_none());
     }
 
     #[test]
-    fn other_tasks_can_run_between_two_pieces() {
-        let mut long = body(deep_json());
-        let is_ready: Vec<bool> = (0..3).map(|_| long.frame().now_or_never().is_some()).collect();
-        assert_eq!(is_ready, [true, false, true]);
+    fn the_pieces_of_deeply_nested_json_are_short() {
+        let pieces: Vec<Bytes> = Pieces::new(deep_json()).map(Result::unwrap).collect();
+        assert!(pieces.iter().all(|piece| piece.len() < 2 * PIECE_BYTES));
+        assert!(pieces.concat() == indent(&deep_json()));
     }
 }

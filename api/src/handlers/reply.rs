@@ -8,7 +8,7 @@ use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::codec;
 use api_machinery::status::Status;
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 /// JSON up to this length is indented or converted to YAML at once; longer lists are converted while they are sent, or to
 /// protobuf in the slow lane.
@@ -69,8 +69,33 @@ impl Call<'_> {
     }
 
     /// Encoded JSON as JSON, indented JSON, YAML or protobuf.
-    pub(super) fn json_as(&self, code: StatusCode, output: Output, json: BytesMut) -> Result<Response<Body>, Status> {
-        converted(code, output.encoding, self.is_pretty(), json)
+    pub(super) fn json_as(
+        &self,
+        code: StatusCode,
+        output: Output,
+        mut json: BytesMut,
+    ) -> Result<Response<Body>, Status> {
+        if output.encoding == Encoding::Protobuf {
+            return Ok(protobuf::response(code, protobuf::from_json(&json)?));
+        }
+        if output.encoding == Encoding::Yaml {
+            let yaml = codec::json_to_yaml(&json).map_err(Status::internal_error)?;
+            let media_type = HeaderValue::from_static(Encoding::Yaml.content_type());
+            return Ok(respond::with_type(code, media_type, yaml));
+        }
+        if self.is_pretty() {
+            let body = pretty::indent_if_short(&json)
+                .map_or_else(|| self.indented_in_turns(json.freeze(), pretty::WHOLE_BYTES_MAX), Body::full);
+            return Ok(respond::with_body(code, body));
+        }
+        json.put_u8(b'\n');
+        Ok(respond::json(code, json.freeze()))
+    }
+
+    fn indented_in_turns(&self, json: Bytes, bytes_min: usize) -> Body {
+        let json_bytes = json.len();
+        pieces::in_turns(pretty::Pieces::new(json), bytes_min, &self.handlers.registry, &self.cx.user)
+            .occupying(json_bytes)
     }
 
     /// A list in JSON as JSON, indented JSON, YAML or protobuf. `items` is the name of its last field, which holds the items.
@@ -83,17 +108,17 @@ impl Call<'_> {
         let (code, encoding, pretty) = (StatusCode::OK, output.encoding, self.is_pretty());
         let is_short = json.len() <= CONVERTED_AT_ONCE_BYTES_MAX;
         if is_short || encoding == Encoding::Protobuf || (encoding == Encoding::Json && !pretty) {
-            return converted(code, encoding, pretty, json);
+            return self.json_as(code, output, json);
         }
         let (json_bytes, json) = (json.len(), json.freeze());
         let bytes_min = json_bytes / JSON_PER_TEXT_MAX;
         let body = if encoding == Encoding::Yaml {
             let pieces = codec::YamlList::new(json, items).map_err(Status::internal_error)?;
-            pieces::in_turns(pieces, bytes_min, &self.handlers.registry, &self.cx.user)
+            pieces::in_turns(pieces, bytes_min, &self.handlers.registry, &self.cx.user).occupying(json_bytes)
         } else {
-            pieces::body(pretty::Pieces::new(json), bytes_min)
+            self.indented_in_turns(json, bytes_min)
         };
-        let mut response = respond::with_body(code, body.occupying(json_bytes));
+        let mut response = respond::with_body(code, body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(encoding.content_type()));
         Ok(response)
     }
@@ -108,20 +133,4 @@ impl Call<'_> {
         let output = Output { encoding, view: View::Object };
         self.json_as(code, output, BytesMut::from(status.to_json()))
     }
-}
-
-fn converted(code: StatusCode, encoding: Encoding, pretty: bool, mut json: BytesMut) -> Result<Response<Body>, Status> {
-    if encoding == Encoding::Protobuf {
-        return Ok(protobuf::response(code, protobuf::from_json(&json)?));
-    }
-    if encoding == Encoding::Yaml {
-        let yaml = codec::json_to_yaml(&json).map_err(Status::internal_error)?;
-        let media_type = HeaderValue::from_static(Encoding::Yaml.content_type());
-        return Ok(respond::with_type(code, media_type, yaml));
-    }
-    if pretty {
-        return Ok(respond::with_body(code, pretty::body(json.freeze())));
-    }
-    json.put_u8(b'\n');
-    Ok(respond::json(code, json.freeze()))
 }

@@ -122,11 +122,10 @@ impl Conversion {
             let (before, was_selected) =
                 self.previous(&item).and_then(|_| previous.next()).unwrap_or_else(|| (Arc::clone(&shown), is_selected));
             events.push(match (was_selected, is_selected) {
-                // All watches share the encoding of an unchanged event.
                 (true, true) if Arc::ptr_eq(stored, &shown) => item,
-                (true, true) => WatchItem::object_event(item.kind(), shown),
-                (false, true) => WatchItem::object_event(EventKind::Added, shown),
-                (true, false) => WatchItem::object_event(EventKind::Deleted, before.at_revision(item.revision())),
+                (true, true) => item.converted(item.kind(), &shown),
+                (false, true) => item.converted(EventKind::Added, &shown),
+                (true, false) => item.converted(EventKind::Deleted, &before),
                 (false, false) => continue,
             });
         }

@@ -6,10 +6,13 @@ use crate::stored::{EncodingKey, Encodings, Stored};
 use api_machinery::gvk::GroupResource;
 use api_machinery::status::Status;
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 
 /// Annotation of the bookmark that ends the initial events of a watch with `sendInitialEvents`.
 pub const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+/// Converted events that are kept with an event; a further one replaces the oldest.
+const CONVERTED_MAX: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
@@ -45,6 +48,8 @@ pub struct WatchItem {
     previous: Option<Arc<Stored>>,
     wire: OnceLock<Bytes>,
     encodings: Encodings,
+    /// Results of [`Self::converted`], each with the serial of its view; the oldest first.
+    converted: Mutex<Vec<(u64, Arc<Self>)>>,
 }
 
 enum Payload {
@@ -54,7 +59,7 @@ enum Payload {
 }
 
 impl WatchItem {
-    pub fn object_event(kind: EventKind, object: Arc<Stored>) -> Arc<Self> {
+    pub(crate) fn object_event(kind: EventKind, object: Arc<Stored>) -> Arc<Self> {
         Self::new(kind, object.resource_version(), Payload::Object(object))
     }
 
@@ -88,7 +93,24 @@ impl WatchItem {
             previous: None,
             wire: OnceLock::new(),
             encodings: Encodings::default(),
+            converted: Mutex::default(),
         })
+    }
+
+    /// This event with a view ([`Stored::add_view`]) of its object or previous state. All watches that ask for the same result share it.
+    pub fn converted(&self, kind: EventKind, view: &Arc<Stored>) -> Arc<Self> {
+        let mut converted = self.converted.lock();
+        if let Some((_, item)) = converted.iter().find(|(serial, item)| (*serial, item.kind) == (view.serial(), kind)) {
+            return Arc::clone(item);
+        }
+        if converted.len() == CONVERTED_MAX {
+            converted.remove(0);
+        }
+        let is_current = view.resource_version() == self.revision;
+        let item =
+            Self::object_event(kind, if is_current { Arc::clone(view) } else { view.at_revision(self.revision) });
+        converted.push((view.serial(), Arc::clone(&item)));
+        item
     }
 
     pub fn kind(&self) -> EventKind {
@@ -141,10 +163,12 @@ impl WatchItem {
             }
     }
 
-    /// Memory of the encodings, and the [`Stored::kept_bytes`] of both states.
+    /// Memory of the encodings and converted events, and the [`Stored::kept_bytes`] of both states.
     pub fn kept_bytes(&self) -> usize {
         let states: usize = self.object().into_iter().chain(self.previous()).map(Stored::kept_bytes).sum();
-        states + self.wire.get().map_or(0, Bytes::len) + self.encodings.bytes()
+        let converted: usize =
+            self.converted.lock().iter().map(|(_, item)| item.kept_bytes() / Arc::strong_count(item)).sum();
+        states + converted + self.wire.get().map_or(0, Bytes::len) + self.encodings.bytes()
     }
 
     /// A derived encoding, such as a Table event. Made on the first call and then shared.

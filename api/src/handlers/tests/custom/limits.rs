@@ -7,6 +7,8 @@ use crate::handlers::tests::count_polls;
 use crate::handlers::tests::webhooks::rules;
 use api_machinery::partial::MetaVersion;
 use api_machinery::table::IncludeObject;
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use std::time::Duration;
 
 /// 75 kB of JSON that occupy almost 10 MB when decoded.
@@ -269,4 +271,30 @@ async fn a_watch_with_many_conditions_on_selectable_fields_yields() {
     let mut events = Events::open(&server, &path, "*/*").await;
     let (_, polls) = count_polls(events.expect("ADDED", "h39")).await;
     assert!(polls >= 30, "{polls}");
+}
+
+#[tokio::test]
+async fn watches_of_a_converted_version_share_the_bytes_of_an_event() {
+    let (server, path) = (Server::with_hats().await, format!("{HATS_V2}?watch=1"));
+    let open = async || server.open(Method::GET, &path, &[], Bytes::new()).await.0.into_body();
+    let (watches, mut frames) = ([open().await, open().await], Vec::new());
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for mut watch in watches {
+        frames.push(watch.frame().await.unwrap().unwrap().into_data().unwrap());
+    }
+    assert_eq!(serde_json::from_slice::<Value>(&frames[0]).unwrap()["object"]["apiVersion"], "example.com/v2");
+    assert_eq!(frames[0].as_ptr(), frames[1].as_ptr());
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_results_are_indented_in_turns() {
+    let server = Server::with_hats().await;
+    let deep = (0..100).fold(json!(vec![0; 30_000]), |inner, _| json!([inner]));
+    let created = server.post(HATS, &hat("a", json!({"open": {"deep": deep}}))).await.expect(201);
+    let mut body = server.open(Method::GET, &format!("{HAT}?pretty=true"), &[], Bytes::new()).await.0.into_body();
+    let mut turn = Box::pin(tokio::task::unconstrained(server.handlers.registry().wait_for_turn(&server.user)));
+    assert!(futures::poll!(&mut turn).is_pending());
+    assert!(tokio::time::timeout(Duration::from_secs(1), body.frame()).await.is_err());
+    drop(turn);
+    assert!(serde_json::from_slice::<Value>(&body.collect().await.unwrap().to_bytes()).unwrap() == created);
 }
