@@ -54,6 +54,8 @@ impl Call<'_> {
             bookmarks: query.flag("allowWatchBookmarks").unwrap_or(false),
             send_initial_events: Some(query.flag("sendInitialEvents").unwrap_or(!has_revision)),
             timeout: Some(timeout),
+            // Nodes share their queues, because thousands of them can reconnect at once.
+            owner: self.cx.user.node_name().is_none().then(|| self.cx.user.owner().to_owned()),
         };
         let view = match output.view {
             View::Object => self.form.map_or(EncodedView::Object, EncodedView::Form),

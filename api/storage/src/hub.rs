@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Watches of one namespace that have a turn at the same time. With only one, many watches would start slowly on a busy server.
+/// Watches of one owner that have a turn at the same time. With only one, many watches would start slowly on a busy server.
 const SCANS_PER_OWNER_MAX: usize = 16;
 
 /// Reads that may wait for a revision that does not exist yet. Each keeps its seats for up to 3 s, so without a limit any reader

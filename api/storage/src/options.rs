@@ -112,6 +112,8 @@ pub struct WatchOptions {
     pub send_initial_events: Option<bool>,
     /// Ends the watch after this time.
     pub timeout: Option<Duration>,
+    /// Watches with the same owner wait in one queue for long scans. The default is the namespace, or else the resource.
+    pub owner: Option<String>,
 }
 
 /// Conditions for a write.

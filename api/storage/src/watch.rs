@@ -68,6 +68,8 @@ struct Source {
     resource: Arc<Resource>,
     cache: Option<Arc<Cache>>,
     scope: Scope,
+    /// See [`WatchOptions::owner`].
+    owner: String,
 }
 
 enum State {
@@ -95,10 +97,12 @@ impl Watch {
         hub: &Arc<Hub>,
         resource: &Arc<Resource>,
         cache: Option<&Arc<Cache>>,
-        options: WatchOptions,
+        mut options: WatchOptions,
     ) -> Result<Self, StorageError> {
+        let scope = Scope::new(resource, options.namespace.as_deref(), &options.predicate)?;
         let source = Source {
-            scope: Scope::new(resource, options.namespace.as_deref(), &options.predicate)?,
+            owner: options.owner.take().unwrap_or_else(|| scope.owner(resource)),
+            scope,
             hub: Arc::clone(hub),
             resource: Arc::clone(resource),
             cache: cache.cloned(),
@@ -354,10 +358,10 @@ impl Watch {
 }
 
 impl Source {
-    /// Starts a task that ends after a turn among the watches of the same namespace. Open watches have no seats, so thousands of them
+    /// Starts a task that ends after a turn among the watches of the same owner. Open watches have no seats, so thousands of them
     /// could otherwise stay ahead of all requests in the queue of the runtime. Without a task, a watch that is not polled would keep its turn.
     fn wait_to_scan(&self) -> JoinSet<()> {
-        let queue = self.hub.scan_turns.join(&self.scope.owner(&self.resource)).expect("the queue has no limit");
+        let queue = self.hub.scan_turns.join(&self.owner).expect("the queue has no limit");
         let mut task = JoinSet::new();
         task.spawn(async move {
             let _turn = queue.acquire().await;

@@ -249,3 +249,16 @@ async fn a_page_that_expires_between_two_reads_continues_at_its_start() {
     let resumed = nodes.list(page(Some(inconsistent))).await.expect("a list");
     assert_eq!(resumed.items[0].name(), "b");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_does_not_wait_for_the_scans_of_another_owner() {
+    let pods = pods_of_two_tenants(Resource::new("", "v1", "pods", "Pod", true)).await;
+    let queue = pods.hub.scan_turns.join("busy").expect("a queue");
+    queue.forget_permits(usize::MAX);
+    for (owner, must_wait) in [("busy", true), ("other", false)] {
+        let watch =
+            pods.watch(WatchOptions { owner: Some(owner.into()), ..Default::default() }).await.expect("a watch");
+        let both_pods = tokio::time::timeout(std::time::Duration::from_secs(1), watch.take(2).count()).await;
+        assert_eq!(both_pods.is_err(), must_wait, "{owner}");
+    }
+}

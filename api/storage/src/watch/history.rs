@@ -172,9 +172,9 @@ impl History {
     }
 }
 
-/// Starts a task that ends after a turn of the watched namespace. Other tasks and the network are served between two turns.
+/// Starts a task that ends after a turn of the watch's owner. Other tasks and the network are served between two turns.
 fn wait_for_turn(source: &Source) -> JoinSet<()> {
-    let owner = source.scope.owner(&source.resource);
+    let owner = source.owner.clone();
     let (turns, mut task) = (Arc::clone(&source.hub.history_turns), JoinSet::new());
     task.spawn(async move {
         let _turn = turns.acquire_for(&owner).await;
