@@ -91,8 +91,11 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
             return Err(format!("must have the same {field}: {} != {}", read(object), read(&converted)));
         }
     }
-    let mut errors = meta::validate_labels(meta::labels(&converted), &Path::of(&["metadata", "labels"]));
-    errors.append(meta::validate_annotations(meta::annotations(&converted), &Path::of(&["metadata", "annotations"])));
+    // Invalid entries that the client has sent are not a failure of the webhook.
+    let labels = meta::labels(&converted).filter(|labels| Some(*labels) != meta::labels(object));
+    let annotations = meta::annotations(&converted).filter(|entries| Some(*entries) != meta::annotations(object));
+    let mut errors = meta::validate_labels(labels, &Path::of(&["metadata", "labels"]));
+    errors.append(meta::validate_annotations(annotations, &Path::of(&["metadata", "annotations"])));
     if let Some(text) = errors.aggregate() {
         return Err(text);
     }
@@ -110,6 +113,15 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_changed_labels_and_annotations_are_validated() {
+        for map in ["labels", "annotations"] {
+            let object = |version, key: &str| json!({"apiVersion": version, "metadata": {map: {key: ""}}});
+            assert!(accept(&mut object("g/v1", "a b"), object("g/v2", "a b"), "g/v2").is_ok());
+            assert!(accept(&mut object("g/v1", "a"), object("g/v2", "a b"), "g/v2").is_err());
+        }
+    }
 
     #[test]
     fn a_webhook_can_change_labels_but_no_other_metadata() {
