@@ -63,4 +63,9 @@ pub trait Store: Send + Sync + 'static {
     fn has_lost_leader(&self) -> bool {
         false
     }
+
+    /// True for a store in another process, whose memory for a watch this one cannot limit.
+    fn is_remote(&self) -> bool {
+        false
+    }
 }

@@ -122,6 +122,8 @@ fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint,
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // Late responses to cancelled requests count for this limit, so any client of the API could close the connection.
+        .http2_max_local_error_reset_streams(None)
         .tcp_nodelay(true);
     if !url.starts_with("https://") {
         return Ok(endpoint);
@@ -132,6 +134,10 @@ fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint,
 
 #[async_trait]
 impl Store for RemoteStore {
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
         let mut response = into_result(self.kv().range(request).await)?;
         for kv in &mut response.kvs {
@@ -212,6 +218,10 @@ fn into_result<T>(response: std::result::Result<tonic::Response<T>, Status>) -> 
 fn error(status: &Status) -> Error {
     if let Some(documented) = Error::DOCUMENTED.iter().find(|documented| documented.message == status.message()) {
         return documented.clone();
+    }
+    // 512 KiB above etcd's own limit, its gRPC server rejects the request first.
+    if status.code() == Grpc::ResourceExhausted && status.message().contains("received message larger than max") {
+        return Error::REQUEST_TOO_LARGE;
     }
     // The connection broke. Use one code for all causes, because the request may have been applied.
     if std::error::Error::source(status).is_some() {

@@ -1,4 +1,6 @@
 use super::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 #[test]
 fn documented_errors_are_recognised_by_their_message() {
@@ -37,4 +39,71 @@ async fn an_unreachable_server_is_reported_as_unavailable() {
     assert!(unreachable.retryable());
     let unreachable = store.watch(pb::WatchCreateRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
     assert_eq!(unreachable.code, Code::Unavailable);
+}
+
+#[test]
+fn a_request_above_the_limit_of_grpc_is_too_large() {
+    let status = Status::resource_exhausted("grpc: received message larger than max (2400000 vs. 2097152)");
+    assert_eq!(error(&status), Error::REQUEST_TOO_LARGE);
+}
+
+/// The server's side of an HTTP/2 connection.
+struct Frames(TcpStream);
+
+impl Frames {
+    const PREFACE_BYTES: usize = 24;
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+
+    async fn accept(listener: &TcpListener) -> Self {
+        let mut frames = Self(listener.accept().await.unwrap().0);
+        frames.0.read_exact(&mut [0; Self::PREFACE_BYTES]).await.unwrap();
+        frames.send(Self::SETTINGS, 0, &[]).await;
+        frames
+    }
+
+    async fn send(&mut self, kind: u8, stream: u32, payload: &[u8]) {
+        let frame = [&[0, 0, payload.len() as u8, kind, 0][..], &stream.to_be_bytes(), payload].concat();
+        self.0.write_all(&frame).await.expect("the connection is open");
+    }
+
+    /// Reads up to the next frame of this kind, and returns its stream.
+    async fn wait_for(&mut self, kind: u8) -> u32 {
+        loop {
+            let mut head = [0; 9];
+            self.0.read_exact(&mut head).await.expect("the connection is open");
+            self.0.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await.unwrap();
+            if head[3] == kind {
+                return u32::from_be_bytes(head[5..].try_into().unwrap());
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn late_responses_to_cancelled_requests_do_not_close_the_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoints = vec![format!("http://{}", listener.local_addr().unwrap())];
+    let store = RemoteStore::new(&RemoteOptions { endpoints, tls: None }).unwrap();
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut request = || {
+        let store = store.clone();
+        tasks.spawn(async move { store.range(pb::RangeRequest::default()).await })
+    };
+    let mut running = request();
+    let (mut server, mut cancelled) = (Frames::accept(&listener).await, Vec::new());
+    for _ in 0..1_200 {
+        server.wait_for(Frames::HEADERS).await;
+        running.abort();
+        cancelled.push(server.wait_for(Frames::RST_STREAM).await);
+        running = request();
+    }
+    for stream in cancelled {
+        server.send(Frames::DATA, stream, b"late").await;
+    }
+    server.send(Frames::PING, 0, &[0; 8]).await;
+    server.wait_for(Frames::PING).await;
 }

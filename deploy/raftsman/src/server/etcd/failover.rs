@@ -129,6 +129,10 @@ macro_rules! forward {
                 Ok(WatchHandle::new(watch.take_until(replaced.cancelled_owned()), move || progress()))
             }
 
+            fn is_remote(&self) -> bool {
+                true
+            }
+
             fn has_lost_leader(&self) -> bool {
                 self.failing_since.lock().is_some_and(|since| since.elapsed() >= PROBE_TIMEOUT)
             }
