@@ -6,6 +6,7 @@ use super::watch_body::{EncodedView, Encoder, WatchBody};
 use super::watch_custom::CustomEvents;
 use super::watch_table::TableFrames;
 use super::{Call, table};
+use crate::auth::user::MASTERS;
 use crate::http::{Body, respond};
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
@@ -56,6 +57,7 @@ impl Call<'_> {
             timeout: Some(timeout),
             // Nodes share their queues, because thousands of them can reconnect at once.
             owner: self.cx.user.node_name().is_none().then(|| self.cx.user.owner().to_owned()),
+            forbids_remote_history: self.cx.connection.is_some() && !self.cx.user.in_group(MASTERS),
         };
         let view = match output.view {
             View::Object => self.form.map_or(EncodedView::Object, EncodedView::Form),

@@ -114,6 +114,9 @@ pub struct WatchOptions {
     pub timeout: Option<Duration>,
     /// Watches with the same owner wait in one queue for long scans. The default is the namespace, or else the resource.
     pub owner: Option<String>,
+    /// Ends the watch with 410 if it is behind the cache's window and the store is remote. etcd builds a response of up to 1,000
+    /// revisions of any size for each watch of its history, and keeps it until it is read.
+    pub forbids_remote_history: bool,
 }
 
 /// Conditions for a write.

@@ -70,6 +70,8 @@ struct Source {
     scope: Scope,
     /// See [`WatchOptions::owner`].
     owner: String,
+    /// See [`WatchOptions::forbids_remote_history`].
+    forbids_history: bool,
 }
 
 enum State {
@@ -103,6 +105,7 @@ impl Watch {
         let source = Source {
             owner: options.owner.take().unwrap_or_else(|| scope.owner(resource)),
             scope,
+            forbids_history: options.forbids_remote_history && hub.store.is_remote(),
             hub: Arc::clone(hub),
             resource: Arc::clone(resource),
             cache: cache.cloned(),
@@ -270,7 +273,6 @@ impl Watch {
             }
             TakeOutcome::Lost => {
                 cache.unsubscribe(subscription);
-                cache.metrics.history_watches.inc();
                 self.state = State::Opening(self.source.open_history(self.revision));
                 Poll::Ready(true)
             }
@@ -439,14 +441,17 @@ impl Source {
     fn resume(&self, cache: &Arc<Cache>, revision: i64) -> (State, i64) {
         match cache.subscribe(&self.scope.topic, revision) {
             Some(subscription) => (State::Live(subscription), revision),
-            None => {
-                cache.metrics.history_watches.inc();
-                (State::Opening(self.open_history(revision)), revision)
-            }
+            None => (State::Opening(self.open_history(revision)), revision),
         }
     }
 
     fn open_history(&self, revision: i64) -> Opening {
+        if let Some(cache) = &self.cache {
+            if self.forbids_history {
+                return Opening::failed(StorageError::WatchExpired { requested: revision, oldest: cache.revision() });
+            }
+            cache.metrics.history_watches.inc();
+        }
         Opening::new(&self.hub, self.scope.range.clone(), revision, false)
     }
 

@@ -12,6 +12,7 @@ pub(crate) struct Gate {
     is_open: watch::Sender<bool>,
     reads: AtomicUsize,
     pub(crate) has_lost_leader: AtomicBool,
+    pub(crate) is_remote: AtomicBool,
 }
 
 impl Gate {
@@ -21,6 +22,7 @@ impl Gate {
             is_open: watch::Sender::new(true),
             reads: AtomicUsize::new(0),
             has_lost_leader: AtomicBool::new(false),
+            is_remote: AtomicBool::new(false),
         }
     }
 
@@ -62,6 +64,10 @@ macro_rules! delegate {
                     self.reads.fetch_add(1, Ordering::SeqCst);
                 }
                 self.store.range(request).await
+            }
+
+            fn is_remote(&self) -> bool {
+                self.is_remote.load(Ordering::SeqCst)
             }
 
             fn has_lost_leader(&self) -> bool {

@@ -12,6 +12,7 @@ mod nodes;
 mod outage;
 mod pki;
 mod published;
+mod remote_store;
 mod streams;
 mod tokens;
 

@@ -51,6 +51,10 @@ impl Opening {
         Self(open.boxed())
     }
 
+    pub(crate) fn failed(error: StorageError) -> Self {
+        Self(std::future::ready(Err(error)).boxed())
+    }
+
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<History, StorageError>> {
         self.0.poll_unpin(context)
     }
