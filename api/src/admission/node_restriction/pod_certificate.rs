@@ -1,10 +1,11 @@
 //! A kubelet may request certificates only for its own pods, with their own service accounts and signers. Signers trust these fields.
 
 use crate::auth::authz::Attributes;
+use crate::auth::authz::node::MIRROR_ANNOTATION;
 use crate::registry::{Cx, Kind, Registry};
 use api_machinery::gotext::quote;
 use api_machinery::status::Status;
-use api_machinery::value;
+use api_machinery::{meta, value};
 use api_storage::{ReadRevision, Stored};
 use serde_json::Value;
 use std::sync::Arc;
@@ -33,7 +34,13 @@ pub(super) async fn check(
         let (place, node) = (quote(&place), quote(node));
         return forbid(format!("pod {place} is not running on node {node} named in the PodCertificateRequest"));
     }
-    // This also excludes mirror pods, which have no service account.
+    let (is_mirror, is_signer_used) = {
+        let pod = registry.decode_in_turn(cx.user, &pod).await.map_err(|error| kind.status(&error, pod_name))?;
+        (meta::annotation(&pod, MIRROR_ANNOTATION).is_some(), uses_signer(&pod, signer))
+    };
+    if is_mirror {
+        return forbid(format!("pod {} is a mirror pod", quote(&place)));
+    }
     let own_account = pod.field("spec.serviceAccountName").unwrap_or_default();
     if account != own_account {
         return forbid(format!(
@@ -44,8 +51,7 @@ pub(super) async fn check(
         ));
     }
     named(registry, cx, "serviceaccounts", "serviceAccount", request).await?;
-    let is_used = registry.decode_in_turn(cx.user, &pod).await.map(|pod| uses_signer(&pod, signer));
-    if is_used.map_err(|error| kind.status(&error, pod_name))? {
+    if is_signer_used {
         return Ok(());
     }
     let resource = signer.replace('/', ":");

@@ -167,12 +167,15 @@ async fn a_node_creates_and_deletes_only_its_own_slices_and_no_claims() {
 
 /// Creates a node and a pod with this name. Returns the spec of a request for the certificate that the pod mounts.
 async fn pod_with_certificate(server: &Server, name: &str) -> Value {
+    create_with_certificate(server, name, pod(name)).await
+}
+
+async fn create_with_certificate(server: &Server, name: &str, mut bound: Value) -> Value {
     let uid = |object: Value| object["metadata"]["uid"].clone();
     let account = uid(server.get("/api/v1/namespaces/default/serviceaccounts/default").await.expect(200));
     let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
     let node = uid(server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201));
     let source = json!({"signerName": "x.io/s", "keyType": "ECDSAP256", "credentialBundlePath": "c"});
-    let mut bound = pod(name);
     bound["spec"]["nodeName"] = json!(name);
     bound["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"podCertificate": source}]}}]);
     let bound = uid(server.post("/api/v1/namespaces/default/pods", &bound).await.expect(201));
@@ -200,6 +203,19 @@ async fn a_node_requests_certificates_only_for_its_own_pods() {
         spec.extend(changes.as_object().unwrap().clone());
         server.post(POD_CERTIFICATES, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(code);
     }
+}
+
+#[tokio::test]
+async fn a_node_gets_no_certificate_for_a_mirror_pod() {
+    let mut server = super::plugins::server_with("", "ServiceAccount", json!([])).await;
+    let mut mirror = pod("a");
+    mirror["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "hash"});
+    mirror["spec"]["serviceAccountName"] = json!("default");
+    let spec = create_with_certificate(&server, "a", mirror).await;
+
+    act_as_node(&mut server);
+    let status = server.post(POD_CERTIFICATES, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(403);
+    assert!(status["message"].as_str().unwrap().ends_with(r#"pod "default/a" is a mirror pod"#), "{status}");
 }
 
 // proves: EX-24
