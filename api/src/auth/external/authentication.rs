@@ -209,6 +209,10 @@ impl Webhook {
             .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
         if status["authenticated"] != true || user.username.is_empty() {
+            // Not cached, because the token may be valid: guessed ones can overload the backend of the webhook.
+            if let Some(error) = status["error"].as_str().filter(|error| !error.is_empty()) {
+                return Err(error.to_owned());
+            }
             self.rejected.put(&review, (), 0, WEBHOOK_CACHE_TIME);
             return Ok(None);
         }

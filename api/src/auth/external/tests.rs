@@ -159,6 +159,20 @@ async fn a_webhook_reviews_each_unknown_token_once() {
 }
 
 #[tokio::test]
+async fn a_token_is_reviewed_again_after_the_webhook_has_reported_an_error() {
+    let status = Arc::new(Mutex::new(json!({"error": "the directory is overloaded"})));
+    let served = Arc::clone(&status);
+    let server = Server::start(move |_, _| json!({"status": *served.lock()})).await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    let error = tokens.verify("token", &[]).await.unwrap_err().to_string();
+    *status.lock() = json!({"authenticated": true, "user": {"username": "jane"}});
+    assert_eq!(tokens.verify("token", &[]).await.unwrap().user.name, "jane");
+    assert!(error.contains("the directory is overloaded"), "{error}");
+}
+
+#[tokio::test]
 async fn the_token_of_a_user_with_many_groups_is_reviewed_once() {
     let server = Server::start(|_, _| {
         let groups: Vec<String> = (0..1_000).map(|number| format!("CN={number},OU=Groups,DC=example,DC=com")).collect();
