@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::Arc;
+use tokio::sync::watch;
 
 // proves: NW-12
 #[test]
@@ -78,7 +80,7 @@ fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
     let mut sandboxes = SandboxAddresses::default();
     sandboxes.set("ended", "n", vec![[10, 42, 0, 2].into()]);
     sandboxes.set("running", "n", vec![[10, 42, 0, 4].into()]);
-    let (sender, receiver) = tokio::sync::watch::channel(sandboxes);
+    let (sender, receiver) = watch::channel(sandboxes);
     let forgetting = firewall::forget_flows(receiver);
     sender.send_if_modified(|all| all.remove("ended"));
     drop(sender);
@@ -178,6 +180,18 @@ fn a_named_port_is_open_only_in_its_own_pod() {
     }
 }
 
+fn start_firewall(
+    lab: &Lab,
+    resolved: &Arc<Informer<ConfigMap>>,
+    sandboxes: watch::Receiver<SandboxAddresses>,
+) -> watch::Receiver<Enforcement> {
+    let (sender, enforcement) = watch::channel(Enforcement::default());
+    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
+    let read_pod = |_| async { firewall::PodRead::Absent };
+    lab.block_on(firewall::start(resolved, node, sandboxes, sender, read_pod, recorder, &lab.supervisor));
+    enforcement
+}
+
 #[test]
 fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
     let Some(lab) = Lab::new("new-pod") else { return };
@@ -188,18 +202,8 @@ fn a_selected_pod_may_start_only_when_the_kernel_isolates_it() {
         resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
     };
     resolve("1", json!({}));
-    let (_sender, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
-    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
-    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
-    let _is_current = lab.block_on(firewall::start(
-        &resolved,
-        node,
-        sandboxes,
-        sender,
-        |_| async { firewall::PodRead::Absent },
-        recorder,
-        &lab.supervisor,
-    ));
+    let (_sender, sandboxes) = watch::channel(SandboxAddresses::default());
+    let enforcement = start_firewall(&lab, &resolved, sandboxes);
     let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop"}})).unwrap();
     let check = || enforcement.borrow().check(&pod, &[[10, 42, 0, 2].into()]);
     assert_eq!(check(), Err(NotEnforced::Outdated));
@@ -215,17 +219,7 @@ fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
     let resolved = Informer::<ConfigMap>::detached();
     let (agent, sandboxes) = tokio::sync::watch::channel(SandboxAddresses::default());
     agent.send_modify(|all| all.complete([]));
-    let (sender, enforcement) = tokio::sync::watch::channel(Enforcement::default());
-    let (node, recorder) = ("node".to_owned(), Recorder::disconnected("test"));
-    let _is_current = lab.block_on(firewall::start(
-        &resolved,
-        node,
-        sandboxes,
-        sender,
-        |_| async { firewall::PodRead::Absent },
-        recorder,
-        &lab.supervisor,
-    ));
+    let enforcement = start_firewall(&lab, &resolved, sandboxes);
     let check = |namespace: &str, address: IpAddr| {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": namespace}})).unwrap();
         enforcement.borrow().check(&pod, &[address])
