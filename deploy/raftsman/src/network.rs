@@ -180,7 +180,7 @@ async fn read_pod(client: Client, key: Key) -> PodRead {
         // The Node authorizer returns 403 for a pod that is not on this node, but only after its cache has caught up.
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => PodRead::Absent,
         Err(error) => {
-            tracing::debug!(%key, %error, "failed to read an isolated pod; retrying");
+            tracing::warn!(%key, %error, "failed to read an isolated pod; retrying");
             PodRead::Failed
         }
     }

@@ -146,7 +146,10 @@ impl Held {
                     sleep(PAUSE).await;
                 }
                 for (pod, entries) in checks {
-                    let read = timeout(READ_MAX, read_pod(pod.key.clone())).await.unwrap_or(PodRead::Failed);
+                    let read = timeout(READ_MAX, read_pod(pod.key.clone())).await.unwrap_or_else(|error| {
+                        tracing::warn!(key = %pod.key, %error, "failed to read an isolated pod; retrying");
+                        PodRead::Failed
+                    });
                     for (entry, since) in entries {
                         let is_released = may_release(&pod, &read, entry.1, since, &enforcement.borrow());
                         self.finish_check(entry, since, is_released);
