@@ -77,6 +77,8 @@ pub struct Worker {
     has_stopped_sandbox: bool,
     /// Last error of the volumes, so that it is not reported again at every sync, and the time of its first occurrence.
     volume_error: Option<(String, Instant)>,
+    /// Time of the first of consecutive errors of the volumes, whose messages can differ.
+    volumes_failing_since: Option<Instant>,
     pulls: images::Pulls,
     /// The last time at which the runtime failed to create a container, by its name.
     failed_creations: HashMap<String, Instant>,
@@ -122,6 +124,7 @@ impl Worker {
             has_removed_volumes: false,
             has_stopped_sandbox: false,
             volume_error: None,
+            volumes_failing_since: None,
             pulls: images::Pulls::default(),
             failed_creations: HashMap::new(),
             environments: environments::LastEnvironments::default(),

@@ -64,31 +64,42 @@ async fn a_deletion_interrupts_work_in_volumes_that_hangs() {
     assert!(time_until_end(&runtime, "c").await < Duration::from_secs(5));
 }
 
+fn pod_with_claim(name: &str) -> Value {
+    let mut pod = pod("p");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    pod
+}
+
+/// Starts a node whose pod waits for the claim `c`. `period` is the driver's `nodeAllocatableUpdatePeriodSeconds`.
+async fn with_failed_attachment(period: Option<u32>, code: tonic::Code) -> (FakeApi, Supervisor, tempfile::TempDir) {
+    let (folder, pod) = (tempfile::tempdir().unwrap(), pod_with_claim("c"));
+    // A driver on a socket does not work with the paused clock, so the test writes the record of the waiting volume.
+    let record =
+        json!({"podUID": "p", "specVolID": "v", "driverName": "d", "volumeHandle": "h", "attachRequired": true});
+    let volume = folder.path().join("pods/p/volumes/kubernetes.io~csi/v");
+    std::fs::create_dir_all(&volume).unwrap();
+    std::fs::write(volume.join("vol_data.json"), record.to_string()).unwrap();
+    let name = format!("csi-{:x}", Sha256::digest("hdn1"));
+    let status = json!({"attached": false, "attachError": {"errorCode": code as i32}});
+    let api = FakeApi::new([
+        ("nodes", node()),
+        ("pods", pod),
+        ("csidrivers", json!({"metadata": {"name": "d"}, "spec": {"nodeAllocatableUpdatePeriodSeconds": period}})),
+        ("volumeattachments", json!({"metadata": {"name": name}, "status": status})),
+    ]);
+    let (runtime, supervisor) = (Arc::new(FaultyRuntime::new()), Supervisor::new());
+    start(api.client(), options(folder.path()).0, runtime, Duration::ZERO, &supervisor).await.unwrap();
+    (api, supervisor, folder)
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_pod_fails_if_its_attachment_keeps_exceeding_the_limit_of_the_node() {
     use tonic::Code::{Internal, ResourceExhausted};
     for (period, code, fails) in
         [(None, ResourceExhausted, false), (Some(10), Internal, false), (Some(10), ResourceExhausted, true)]
     {
-        let (folder, mut pod) = (tempfile::tempdir().unwrap(), pod("p"));
-        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-        pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-        // A driver on a socket does not work with the paused clock, so the test writes the record of the waiting volume.
-        let record =
-            json!({"podUID": "p", "specVolID": "v", "driverName": "d", "volumeHandle": "h", "attachRequired": true});
-        let volume = folder.path().join("pods/p/volumes/kubernetes.io~csi/v");
-        std::fs::create_dir_all(&volume).unwrap();
-        std::fs::write(volume.join("vol_data.json"), record.to_string()).unwrap();
-        let name = format!("csi-{:x}", Sha256::digest("hdn1"));
-        let status = json!({"attached": false, "attachError": {"errorCode": code as i32}});
-        let api = FakeApi::new([
-            ("nodes", node()),
-            ("pods", pod),
-            ("csidrivers", json!({"metadata": {"name": "d"}, "spec": {"nodeAllocatableUpdatePeriodSeconds": period}})),
-            ("volumeattachments", json!({"metadata": {"name": name}, "status": status})),
-        ]);
-        let (runtime, supervisor) = (Arc::new(FaultyRuntime::new()), Supervisor::new());
-        start(api.client(), options(folder.path()).0, runtime, Duration::ZERO, &supervisor).await.unwrap();
+        let (api, supervisor, _folder) = with_failed_attachment(period, code).await;
         for expected in [None, fails.then(|| json!("VolumeAttachmentLimitExceeded"))] {
             let failed = api.until(|write| {
                 (write.body["status"]["phase"] == "Failed").then(|| write.body["status"]["reason"].clone())
@@ -101,4 +112,19 @@ async fn a_pod_fails_if_its_attachment_keeps_exceeding_the_limit_of_the_node() {
         }
         supervisor.shut_down();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_changing_error_does_not_postpone_the_failure_at_the_limit_of_attachments() {
+    let (api, _supervisor, _folder) = with_failed_attachment(Some(10), tonic::Code::ResourceExhausted).await;
+    let until_failed = || {
+        let failed =
+            api.until(|write| (write.body["status"]["reason"] == "VolumeAttachmentLimitExceeded").then_some(()));
+        tokio::time::timeout(Duration::from_secs(100), failed)
+    };
+    until_failed().await.unwrap_err();
+    // The error contains the name of the claim.
+    api.change("pods", pod_with_claim("renamed"));
+    until_failed().await.unwrap();
+    assert!(api.writes().iter().any(|write| write.body.to_string().contains("/renamed")));
 }

@@ -52,8 +52,10 @@ impl Worker {
         self.volumes = state;
         let Err(error) = outcome? else {
             self.volume_error = None;
+            self.volumes_failing_since = None;
             return Ok(true);
         };
+        self.volumes_failing_since.get_or_insert_with(Instant::now);
         if self.volume_error.as_ref().is_none_or(|(last, _)| *last != error) {
             self.shared.recorder.pod(pod, None, true, "FailedMount", error.clone());
             self.volume_error = Some((error, Instant::now()));
@@ -67,8 +69,8 @@ impl Worker {
 
     /// Fails a waiting pod if the node cannot attach more volumes, so that its controller replaces it.
     async fn reject_if_over_limit(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        let is_overdue = observed.is_stopped()
-            && self.volume_error.as_ref().is_some_and(|(_, since)| since.elapsed() >= ATTACHMENT_WAIT);
+        let is_overdue =
+            observed.is_stopped() && self.volumes_failing_since.is_some_and(|since| since.elapsed() >= ATTACHMENT_WAIT);
         let Some(setup) = self.shared.setup.as_ref().filter(|_| is_overdue) else { return Ok(()) };
         if let Some(name) = self.unless_ending(Box::pin(setup.csi.check_limits(uid(pod)))).await? {
             let message =
@@ -76,6 +78,7 @@ impl Worker {
             self.health.rejection = Some(Rejection::new("VolumeAttachmentLimitExceeded", message));
             // Resets the back-off. The short wait that remains lets the new limit reach the CSINode before the pod is replaced.
             self.volume_error = None;
+            self.volumes_failing_since = None;
         }
         Ok(())
     }
