@@ -68,6 +68,18 @@ struct Masquerading {
 }
 
 impl Masquerading {
+    /// Repeats a failed run once if the CNI plugin would otherwise take over. There is no pause, because pods can start meanwhile with the
+    /// CNI configuration of an earlier agent, which needs the rules.
+    async fn run_nft<F: Future<Output = io::Result<String>>>(&self, mut run: impl FnMut() -> F) -> io::Result<String> {
+        match run().await {
+            Err(error) if !self.has_rules && error.kind() != io::ErrorKind::NotFound => {
+                tracing::warn!(%error, "failed to write the rules for the network of pods; retrying");
+                run().await
+            }
+            result => result,
+        }
+    }
+
     /// Records the result of `nft`. A failed update leaves the earlier rules in the kernel.
     fn needs_plugin(&mut self, filtered: &io::Result<String>) -> bool {
         match filtered {
@@ -167,7 +179,7 @@ impl Network {
         oldest_first.sort_by_key(|(created, _)| created.clone());
         let peers: Vec<Peer> = oldest_first.into_iter().map(|(_, peer)| peer).collect();
         let plan = Plan::new(&own, &peers, &host::interfaces().await?, &host::routes().await?);
-        let filtered = programs::run_with_input("nft", &["-f", "-"], &plan.rules).await;
+        let filtered = masquerading.run_nft(|| programs::run_with_input("nft", &["-f", "-"], &plan.rules)).await;
         let bridge =
             Bridge { ranges: own.ranges.clone(), mtu: plan.mtu, masquerades: masquerading.needs_plugin(&filtered) };
         let routed = async {

@@ -64,3 +64,13 @@ fn a_failed_update_of_the_rules_does_not_make_the_cni_plugin_masquerade() {
     let mut masquerading = Masquerading::default();
     assert_eq!(results.map(|result| masquerading.needs_plugin(&result)), [true, false, false, true]);
 }
+
+#[tokio::test]
+async fn a_failed_first_run_of_nft_is_repeated_before_the_cni_plugin_masquerades() {
+    for (failures, needs_plugin) in [(1, false), (2, true)] {
+        let mut results = (0..failures).map(|_| Err(io::Error::other("nft failed: timed out")));
+        let mut masquerading = Masquerading::default();
+        let filtered = masquerading.run_nft(|| std::future::ready(results.next().unwrap_or(Ok(String::new())))).await;
+        assert_eq!(masquerading.needs_plugin(&filtered), needs_plugin, "{failures}");
+    }
+}
