@@ -100,6 +100,8 @@ impl Issuer {
             (texts(&claims["aud"])?.iter().any(|one| self.audiences.contains(one)), "token is for another audience"),
             (!is_by_email || claims.get("email_verified").is_none_or(|flag| *flag == true), "email not verified"),
             (self.required.iter().all(|(name, value)| claims[name] == *value), "required claim does not match"),
+            // Without its groups, the user would skip the rules and webhooks that deny one of them.
+            (!self.groups.is_distributed(claims), "distributed claims are not supported for groups"),
         ];
         match checks.iter().find(|(holds, _)| !holds) {
             Some((_, error)) => Err(format!("oidc: {error}")),
@@ -127,6 +129,12 @@ impl Issuer {
 }
 
 impl Mapping {
+    /// True if the token only refers to the claim (OpenID Connect Core 1.0, section 5.6.2).
+    fn is_distributed(&self, claims: &Value) -> bool {
+        let Self::Claim { name, .. } = self else { return false };
+        claims.get(name).is_none() && claims["_claim_names"].get(name).is_some()
+    }
+
     /// The value and its prefix.
     fn read(&self, claims: &Value) -> Result<(Value, &str), String> {
         match self {
@@ -172,6 +180,22 @@ pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_with_distributed_groups_is_rejected() {
+        let config = json!({"issuer": {"url": "https://a", "audiences": ["cluster"]},
+            "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "teams", "prefix": ""}},
+            "userValidationRules": [{"expression": "!('suspended' in user.groups)"}]});
+        let issuer = Issuer::new(serde_json::from_value(config).unwrap()).unwrap();
+        for (distributed, included, is_valid) in
+            [("other", "more", true), ("teams", "teams", true), ("teams", "more", false)]
+        {
+            let claims = json!({"aud": "cluster", "exp": 1, "sub": "jane", included: ["dev"],
+                "_claim_names": {distributed: "source"}, "_claim_sources": {"source": {"endpoint": "https://a/b"}}});
+            let user = issuer.check_claims(&claims, 0.0).and_then(|()| issuer.user(&claims));
+            assert_eq!(user.is_ok(), is_valid, "{claims}");
+        }
+    }
 
     #[test]
     fn rules_with_escaped_names_reject_a_token() {
