@@ -58,6 +58,7 @@ pub(crate) struct Cache {
     pub(crate) encryption: Arc<Encryption>,
     /// True if the cache cannot be filled because an object in the store is unreadable.
     is_blocked: AtomicBool,
+    is_store_remote: bool,
     inner: Mutex<Inner>,
     /// Revision up to which the cache is complete; 0 while it is being filled.
     revision: watch::Sender<i64>,
@@ -113,7 +114,12 @@ pub(crate) struct Subscription {
 }
 
 impl Cache {
-    pub(crate) fn new(resource: Arc<Resource>, encryption: Arc<Encryption>, share: Share) -> Arc<Self> {
+    pub(crate) fn new(
+        resource: Arc<Resource>,
+        encryption: Arc<Encryption>,
+        share: Share,
+        is_store_remote: bool,
+    ) -> Arc<Self> {
         let fields = resource.indexed_fields;
         let inner = Inner {
             epoch: 0,
@@ -127,6 +133,7 @@ impl Cache {
         Arc::new(Self {
             encryption,
             is_blocked: AtomicBool::new(false),
+            is_store_remote,
             metrics: CacheMetrics::new(&resource),
             resource,
             inner: Mutex::new(inner),
@@ -356,7 +363,7 @@ impl Cache {
                 inner.apply(event, now, &mut wakers);
             }
             inner.revision = inner.revision.max(inner.last_change);
-            inner.window.trim(now);
+            inner.window.trim(now, self.is_store_remote);
             inner.update_share(&self.resource);
             let cached_bytes = inner.objects.bytes();
             (inner.revision, inner.snapshots.release_slow(now, cached_bytes))
@@ -385,7 +392,7 @@ impl Cache {
         let now = Instant::now();
         let released = {
             let mut inner = self.inner.lock();
-            inner.window.trim(now);
+            inner.window.trim(now, self.is_store_remote);
             self.metrics.window_changes.set(inner.window.len() as i64);
             self.metrics.watchers.set(inner.window.watchers() as i64);
             self.metrics.objects.set(inner.objects.all().len() as i64);

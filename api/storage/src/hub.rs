@@ -99,7 +99,8 @@ impl Hub {
 
     /// Creates a cache, and adds the task that feeds it to `feeds`.
     pub(crate) fn start_cache(&self, resource: &Arc<Resource>, feeds: &mut JoinSet<()>) -> Arc<Cache> {
-        let cache = Cache::new(Arc::clone(resource), Arc::clone(&self.encryption), Share::of(&self.cached_bytes));
+        let share = Share::of(&self.cached_bytes);
+        let cache = Cache::new(Arc::clone(resource), Arc::clone(&self.encryption), share, self.store.is_remote());
         let feed = feed::run(Arc::clone(&cache), Arc::clone(&self.store), Arc::clone(&self.progress));
         feeds.spawn_on(feed, &self.runtime.clone().unwrap_or_else(Handle::current));
         cache

@@ -1,4 +1,4 @@
-//! The last change that the window has dropped, per value of an indexed field.
+//! The last change that the window has dropped, per value of an indexed field or per namespace.
 //!
 //! In a large cluster the window of pods covers only seconds, but most nodes have no change for much longer. Their watches can
 //! resume from the window although their revision has left it. From the store's history each would read the changes of all nodes.
@@ -38,7 +38,7 @@ impl Dropped {
         self.last.get(shortened(value)).copied().unwrap_or(self.complete_from)
     }
 
-    fn set(&mut self, value: &str, revision: i64) {
+    pub(super) fn set(&mut self, value: &str, revision: i64) {
         let value = shortened(value);
         if let Some(last) = self.last.get_mut(value) {
             *last = revision;

@@ -168,7 +168,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_marks_do_not_postpone_the_release_of_snapshots() {
         let cache =
-            Cache::new(Arc::new(Resource::new("", "v1", "pods", "Pod", true)), Arc::default(), Share::default());
+            Cache::new(Arc::new(Resource::new("", "v1", "pods", "Pod", true)), Arc::default(), Share::default(), false);
         let mut feed = Box::pin(run(Arc::clone(&cache), Arc::new(MemoryStore::new()), Arc::default()));
         let second = Duration::from_secs(1);
         assert!(timeout(second, &mut feed).await.is_err());

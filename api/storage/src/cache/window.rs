@@ -22,6 +22,8 @@ const WINDOW_CHANGES_MIN: usize = 100;
 /// Memory that the window of one resource may use. When it is exceeded, the oldest changes are dropped, and watchers that
 /// have not read them continue from the store's history.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
+/// The same with a remote store, where most of those watchers must list again.
+const REMOTE_WINDOW_BYTES_MAX: usize = 64 << 20;
 /// The limit grows beyond [`WINDOW_BYTES_MAX`] to this much per watched value of an indexed field, such as a node name. Both the
 /// rate of changes and the number of watchers that can fall behind grow with the number of nodes.
 const WINDOW_BYTES_PER_VALUE: usize = 64 << 10;
@@ -59,7 +61,9 @@ pub(crate) enum TakeOutcome {
 pub(crate) struct Window {
     changes: VecDeque<Arc<ObjectChange>>,
     floor: i64,
-    dropped: Dropped,
+    dropped_by_field: Dropped,
+    /// By [`folder_of`] the key.
+    dropped_by_namespace: Dropped,
     bytes: usize,
     topics: Topics,
     indexed_fields: &'static [&'static str],
@@ -71,7 +75,8 @@ impl Window {
         Self {
             changes: VecDeque::new(),
             floor: revision,
-            dropped: Dropped::new(revision),
+            dropped_by_field: Dropped::new(revision),
+            dropped_by_namespace: Dropped::new(revision),
             bytes: 0,
             topics: Topics::new(indexed_fields),
             indexed_fields,
@@ -99,8 +104,11 @@ impl Window {
     }
 
     /// Drops changes that are too old or exceed the memory limit, whole revisions at a time.
-    pub(crate) fn trim(&mut self, now: Instant) {
-        let bytes_max = bytes_max(self.topics.watched_values());
+    pub(crate) fn trim(&mut self, now: Instant, is_store_remote: bool) {
+        let mut bytes_max = bytes_max(self.topics.watched_values());
+        if is_store_remote {
+            bytes_max = bytes_max.max(REMOTE_WINDOW_BYTES_MAX);
+        }
         while let Some(oldest) = self.changes.front() {
             let old = now.duration_since(oldest.at) > Duration::from_secs(WINDOW_SECONDS_MIN);
             if !(self.bytes > bytes_max || (old && self.changes.len() > WINDOW_CHANGES_MIN)) {
@@ -110,7 +118,8 @@ impl Window {
             while let Some(oldest) = self.changes.pop_front_if(|oldest| oldest.revision() == revision) {
                 self.bytes -= oldest.bytes();
                 self.topics.drop_oldest(&oldest);
-                self.dropped.record(&oldest, self.indexed_fields);
+                self.dropped_by_field.record(&oldest, self.indexed_fields);
+                self.dropped_by_namespace.set(folder_of(oldest.object().key()), revision);
             }
             self.floor = revision;
         }
@@ -119,8 +128,10 @@ impl Window {
     /// A cursor before the first change after `revision`. `None` if the window may lack a change of the topic since then.
     pub(crate) fn subscribe(&mut self, key: &TopicKey, revision: i64) -> Option<Cursor> {
         let floor = match key {
-            TopicKey::Field(_, value) => self.dropped.floor_of(value),
-            _ => self.floor,
+            TopicKey::Field(_, value) => self.dropped_by_field.floor_of(value),
+            TopicKey::Namespace(namespace) => self.dropped_by_namespace.floor_of(namespace),
+            TopicKey::Name(key) => self.dropped_by_namespace.floor_of(folder_of(key)),
+            TopicKey::All => self.floor,
         };
         if revision < floor {
             return None;
@@ -186,6 +197,11 @@ impl Window {
     pub(crate) fn take_all_wakers(&mut self, wakers: &mut Vec<Waker>) {
         self.topics.take_all_wakers(wakers);
     }
+}
+
+/// The part of a key before the name: the namespace, or one text for all objects of a cluster-scoped resource.
+fn folder_of(key: &[u8]) -> &str {
+    key.rsplit(|byte| *byte == b'/').nth(1).and_then(|folder| str::from_utf8(folder).ok()).unwrap_or_default()
 }
 
 fn bytes_max(watched_values: usize) -> usize {

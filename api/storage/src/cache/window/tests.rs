@@ -27,11 +27,12 @@ impl Wakes {
 struct Rig {
     window: Window,
     revision: i64,
+    is_store_remote: bool,
 }
 
 impl Rig {
     fn new() -> Self {
-        Self { window: Window::new(10, INDEXED), revision: 10 }
+        Self { window: Window::new(10, INDEXED), revision: 10, is_store_remote: false }
     }
 
     fn push(&mut self, name: &str, node: &str) -> i64 {
@@ -46,7 +47,7 @@ impl Rig {
             ObjectChange::put(stored(name, node, revision, padding_bytes), None, true, Instant::now()),
             &mut wakers,
         );
-        self.window.trim(Instant::now());
+        self.window.trim(Instant::now(), self.is_store_remote);
         wakers.into_iter().for_each(Waker::wake);
         revision
     }
@@ -175,10 +176,10 @@ async fn only_old_changes_are_dropped_below_the_memory_limit() {
         rig.push("a", "");
     }
     tokio::time::advance(Duration::from_secs(WINDOW_SECONDS_MIN)).await;
-    rig.window.trim(Instant::now());
+    rig.window.trim(Instant::now(), false);
     assert_eq!(rig.window.len(), 300);
     tokio::time::advance(Duration::from_secs(1)).await;
-    rig.window.trim(Instant::now());
+    rig.window.trim(Instant::now(), false);
     assert_eq!(rig.window.len(), WINDOW_CHANGES_MIN);
 }
 
@@ -247,7 +248,7 @@ async fn the_window_grows_with_the_number_of_watched_nodes() {
     assert!(rig.window.bytes > WINDOW_BYTES_MAX);
     assert_eq!(rig.take(&mut cursors[0], Waker::noop()), Some(vec![first]));
     cursors.iter().for_each(|cursor| rig.window.unsubscribe(cursor));
-    rig.window.trim(Instant::now());
+    rig.window.trim(Instant::now(), false);
     assert!(rig.window.bytes <= WINDOW_BYTES_MAX);
 }
 
@@ -263,4 +264,29 @@ async fn large_replaced_states_count_for_the_size_of_a_batch() {
     let mut taken = ChangeBatch::new();
     assert_eq!(rig.window.take(&mut cursor, usize::MAX, &mut taken, Waker::noop()), TakeOutcome::Changes);
     assert_eq!(taken.len(), 1);
+}
+
+#[tokio::test]
+async fn a_busy_namespace_does_not_prevent_the_watches_of_another_from_resuming() {
+    let mut rig = Rig::new();
+    for revision in 11..30 {
+        rig.push_at("a", "", revision, 1 << 20);
+    }
+    for (namespace, resumes) in [("default", false), ("quiet", true)] {
+        for topic in
+            [TopicKey::Namespace(namespace.into()), TopicKey::Name(format!("/registry/pods/{namespace}/a").into())]
+        {
+            assert_eq!(rig.window.subscribe(&topic, 10).is_some(), resumes, "{topic:?}");
+            assert!(rig.window.subscribe(&topic, 9).is_none(), "the window began after 10");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_window_is_larger_with_a_remote_store() {
+    let mut rig = Rig { is_store_remote: true, ..Rig::new() };
+    for revision in 11..60 {
+        rig.push_at("a", "", revision, 1 << 20);
+    }
+    assert!((2 * WINDOW_BYTES_MAX..=REMOTE_WINDOW_BYTES_MAX).contains(&rig.window.bytes));
 }
