@@ -12,7 +12,6 @@ use api_machinery::value;
 use api_storage::{ListOptions, ReadRevision, Resource, ResourceStore, Storage, StorageError};
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use std::collections::HashSet;
 use std::net::IpAddr;
 
 /// Random attempts before the claimed addresses are listed; in a sparsely used range the first one succeeds.
@@ -147,7 +146,7 @@ impl Addresses {
                 Err(error) => return Err(error),
             }
         }
-        let taken: HashSet<String> = self.claims.all().await?.into_iter().map(|taken| taken.name).collect();
+        let taken = self.claims.names(owner).await?;
         for address in range.all().filter(|address| range.is_usable(*address) && !taken.contains(&address.to_string()))
         {
             match self.claim_unchecked(address, owner, dry_run).await {

@@ -5,11 +5,12 @@ use crate::registry::strategy::Claim;
 use api_machinery::time::format_seconds;
 use api_machinery::value;
 use api_storage::{
-    Change, Fields, ListOptions, NewObject, Preconditions, ReadRevision, Resource, ResourceStore, Storage,
-    StorageError, Stored, UpdateError,
+    Change, FairSemaphore, Fields, ListOptions, NewObject, Preconditions, ReadRevision, Resource, ResourceStore,
+    Storage, StorageError, Stored, UpdateError,
 };
 use async_trait::async_trait;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Label of the IPAddress of a service.
@@ -23,6 +24,8 @@ pub(super) struct Claims {
     kind: &'static str,
     /// Returns the labels for the claim of a name.
     labels: fn(&str) -> Value,
+    /// Lets one request at a time list the claims.
+    list_turns: Arc<FairSemaphore>,
 }
 
 /// A name that is claimed.
@@ -39,7 +42,13 @@ pub(super) struct StoredClaim {
 
 impl Claims {
     pub(super) fn new(storage: &Storage, resource: Resource, kind: &'static str, labels: fn(&str) -> Value) -> Self {
-        Self { api_version: resource.api_version(), store: storage.resource(resource.uncached()), kind, labels }
+        Self {
+            api_version: resource.api_version(),
+            store: storage.resource(resource.uncached()),
+            kind,
+            labels,
+            list_turns: Arc::new(FairSemaphore::new(1)),
+        }
     }
 
     pub(super) fn store(&self) -> &ResourceStore {
@@ -124,7 +133,15 @@ impl Claims {
         }
     }
 
-    /// All claimed names.
+    /// All claimed names, for a request of the service `owner`. Namespaces take turns, because with a full range every request lists them.
+    pub(super) async fn names(&self, owner: &str) -> Result<HashSet<String>, StorageError> {
+        let (namespace, _) = owner.split_once('/').unwrap_or_default();
+        let _turn = self.list_turns.acquire_for(namespace).await;
+        let page = self.store.list(ListOptions::default()).await?;
+        Ok(page.items.iter().map(|claim| claim.name().to_owned()).collect())
+    }
+
+    /// All claims with their owners.
     pub(super) async fn all(&self) -> Result<Vec<StoredClaim>, StorageError> {
         let page = self.store.list(ListOptions::default()).await?;
         let read = |item: &Arc<Stored>| {
@@ -190,5 +207,24 @@ impl Claim for Held {
         if let Reason::Old(owner) = &self.reason {
             self.note(self.claims.release(&self.name, owner, i64::MAX).await);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::ContinueKey;
+    use std::time::Duration;
+    use store_client::MemoryStore;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_request_at_a_time_lists_the_claims() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let claims = Claims::new(&storage, Resource::new("", "v1", "ports", "Port", false), "Port", |_| Value::Null);
+        claims.take("30000", "shop/web").await.unwrap();
+        let turn = claims.list_turns.acquire_for("busy").await;
+        assert!(tokio::time::timeout(Duration::from_secs(1), claims.names("shop/db")).await.is_err());
+        drop(turn);
+        assert_eq!(claims.names("shop/db").await.unwrap(), HashSet::from(["30000".to_owned()]));
     }
 }

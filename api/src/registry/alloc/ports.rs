@@ -5,7 +5,7 @@ use crate::registry::strategy::Claim;
 use api_storage::{Resource, ResourceStore, Storage, StorageError};
 use rand::Rng;
 use serde_json::Value;
-use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 /// Random attempts before the claimed ports are listed.
@@ -103,7 +103,7 @@ impl NodePorts {
                 Err(error) => return Err(error),
             }
         }
-        let taken: HashSet<String> = self.claims.all().await?.into_iter().map(|taken| taken.name).collect();
+        let taken = self.claims.names(owner).await?;
         free.extend((dynamic..=last).chain(first..dynamic).filter(|port| !taken.contains(&port.to_string())));
         self.claim_first(owner, held, free, dry_run).await
     }
