@@ -72,7 +72,10 @@ impl Client {
             async move { UnixStream::connect(&socket).await.map(TokioIo::new) }
         });
         // The address only fills the `:authority` header.
-        let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector);
+        let channel = Endpoint::from_static("http://localhost")
+            // Late responses to cancelled calls count for this limit, and clients of logs and exec can cancel calls.
+            .http2_max_local_error_reset_streams(None)
+            .connect_with_connector_lazy(connector);
         Self {
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
