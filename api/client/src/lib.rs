@@ -34,3 +34,6 @@ pub use informer::{Delta, Informer, InformerFactory, Writes};
 pub use key::Key;
 pub use post::Poster;
 pub use queue::Queue;
+
+/// Marks a mirror pod. Its value is the UID of the static pod.
+pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";

@@ -140,6 +140,7 @@ fn is_made_from_pods(slice: &EndpointSlice) -> bool {
 mod tests {
     use super::*;
     use crate::tests::informers;
+    use api_client::isolation::SandboxPod;
     use serde_json::{from_value, json};
     use tokio::sync::Notify;
 
@@ -204,7 +205,8 @@ mod tests {
         }
         let target = Target { service: Key::new("n", "web"), port: from_value(json!({"number": 80})).unwrap() };
         for (namespace, wanted) in [("n", &[1, 2][..]), ("other", &[1])] {
-            sandboxes.send_if_modified(|all| all.set("uid", namespace, vec![[10, 42, 0, 2].into()]));
+            sandboxes
+                .send_if_modified(|all| all.set(SandboxPod::new("uid", namespace, "pod"), vec![[10, 42, 0, 2].into()]));
             let mut ports =
                 Vec::from_iter(Endpoints::new(informers.clone()).select(&target).iter().map(SocketAddr::port));
             ports.sort_unstable();

@@ -3,6 +3,7 @@
 use super::key;
 use crate::api_request::API_MAX;
 use crate::pods::observed::uid;
+use api_client::MIRROR_ANNOTATION;
 use api_client::volumes::annotation;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -13,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Time before failed writes are retried.
 const RETRY: Duration = Duration::from_secs(10);
 

@@ -17,6 +17,13 @@ pub struct SandboxPod {
     pub is_static: bool,
 }
 
+impl SandboxPod {
+    /// A pod that is not static.
+    pub fn new(uid: &str, namespace: &str, name: &str) -> Self {
+        Self { key: Key::new(namespace, name), uid: uid.to_owned(), is_static: false }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct SandboxAddresses {
     /// By the UID of the pod.
@@ -31,24 +38,17 @@ pub struct SandboxAddresses {
 
 impl SandboxAddresses {
     /// Replaces the addresses of a pod. Returns true if they have changed.
-    pub fn set(&mut self, uid: &str, namespace: &str, addresses: Vec<IpAddr>) -> bool {
+    pub fn set(&mut self, pod: SandboxPod, addresses: Vec<IpAddr>) -> bool {
         if addresses.is_empty() {
-            return self.remove(uid);
+            return self.remove(&pod.uid);
         }
-        let pod = SandboxPod { key: Key::new(namespace, ""), uid: uid.to_owned(), is_static: false };
-        let is_changed = self.pods.get(uid).is_none_or(|old| old.0.key.namespace != namespace || old.1 != addresses);
+        let is_changed =
+            self.pods.get(&pod.uid).is_none_or(|old| old.0.key.namespace != pod.key.namespace || old.1 != addresses);
+        self.pods.insert(pod.uid.clone(), (pod, addresses));
         if is_changed {
-            self.pods.insert(uid.to_owned(), (pod, addresses));
             self.index_owners();
         }
         is_changed
-    }
-
-    /// Records the name of a pod that has addresses. Must follow each [`Self::set`].
-    pub fn set_pod(&mut self, uid: &str, name: &str, is_static: bool) {
-        let Some((pod, _)) = self.pods.get_mut(uid) else { return };
-        name.clone_into(&mut pod.key.name);
-        pod.is_static = is_static;
     }
 
     /// Adds the sandboxes that an earlier agent has left, as UID, key and addresses. Pods that were set or removed do not change.

@@ -53,6 +53,7 @@ fn follow<F: Future<Output = io::Result<()>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_client::isolation::SandboxPod;
 
     /// Runs one pod after another, each for 70 ms. Returns the addresses of each deletion. Addresses are given by their last byte.
     async fn deletions(pods: impl IntoIterator<Item = u8>) -> Vec<Vec<u8>> {
@@ -66,7 +67,7 @@ mod tests {
         let running = async move {
             for (number, last) in pods.into_iter().enumerate() {
                 let uid = number.to_string();
-                sender.send_if_modified(|all| all.set(&uid, "n", vec![address(last)]));
+                sender.send_if_modified(|all| all.set(SandboxPod::new(&uid, "n", "pod"), vec![address(last)]));
                 sleep(Duration::from_millis(70)).await;
                 sender.send_if_modified(|all| all.remove(&uid));
             }

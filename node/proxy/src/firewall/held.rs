@@ -9,9 +9,9 @@
 use super::rules::{self, Direction, Isolated};
 use crate::command::Error;
 use crate::sync::PAUSE;
-use api_client::Key;
 use api_client::isolation::{Enforcement, Policy, SandboxAddresses, SandboxPod};
 use api_client::volumes::annotation;
+use api_client::{Key, MIRROR_ANNOTATION};
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,7 +26,6 @@ const READ_MAX: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Time that a static pod stays isolated without a mirror pod. The agent normally replaces a deleted one at once.
 const MIRROR_WAIT: Duration = Duration::from_secs(5);
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Updates that fail because the rules of an earlier run cannot be read. The next one replaces them, so that pods can start.
 const INHERIT_FAILURES_MAX: u8 = 5;
 

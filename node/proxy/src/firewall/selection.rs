@@ -36,6 +36,7 @@ impl Selection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_client::isolation::SandboxPod;
     use serde_json::{from_value, json};
 
     #[test]
@@ -46,7 +47,7 @@ mod tests {
         let selection = Selection::new(&policies, &sandboxes);
         assert_eq!(selection.merged.iter().flat_map(|policy| policy.pods.values().flatten()).count(), 1);
         for (namespace, host, is_outdated) in [("a", 2_u8, false), ("b", 3, false), ("b", 2, true)] {
-            sandboxes.set("uid", namespace, vec![IpAddr::from([10, 42, 0, host])]);
+            sandboxes.set(SandboxPod::new("uid", namespace, "pod"), vec![IpAddr::from([10, 42, 0, host])]);
             assert_eq!(selection.is_outdated(&sandboxes), is_outdated, "{namespace} {host}");
         }
         let selection = Selection::new(&policies, &sandboxes);

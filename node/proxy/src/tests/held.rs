@@ -2,7 +2,7 @@
 
 use super::lab::{BRIEF, Lab, until};
 use crate::firewall::{self, PodRead};
-use api_client::isolation::{DATA_KEY, Enforcement, LABEL, SandboxAddresses};
+use api_client::isolation::{DATA_KEY, Enforcement, LABEL, SandboxAddresses, SandboxPod};
 use api_client::{Informer, Key, Recorder};
 use daemon::Supervisor;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
@@ -48,8 +48,8 @@ impl<'a> Firewall<'a> {
     fn run_pod(&mut self, is_static: bool) {
         self.stored.send_replace(Some(pod("db")));
         self.sandboxes.send_modify(|all| {
-            all.set("uid", "shop", ADDRESSES.map(|text| text.parse().unwrap()).to_vec());
-            all.set_pod("uid", "a", is_static);
+            let pod = SandboxPod { is_static, ..SandboxPod::new("uid", "shop", "a") };
+            all.set(pod, ADDRESSES.map(|text| text.parse().unwrap()).to_vec());
             all.complete([]);
         });
         self.resolve("db", &ADDRESSES);

@@ -1,7 +1,7 @@
 use super::lab::{BRIEF, Lab, request, until};
 use super::services::Node;
 use crate::{Mode, firewall, host};
-use api_client::isolation::{DATA_KEY, Enforcement, LABEL, NotEnforced, SandboxAddresses};
+use api_client::isolation::{DATA_KEY, Enforcement, LABEL, NotEnforced, SandboxAddresses, SandboxPod};
 use api_client::{Informer, Recorder};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::{Value, json};
@@ -78,8 +78,8 @@ fn the_flows_of_an_ended_pod_do_not_reach_the_next_pod_with_its_address() {
     until(&to_ended);
 
     let mut sandboxes = SandboxAddresses::default();
-    sandboxes.set("ended", "n", vec![[10, 42, 0, 2].into()]);
-    sandboxes.set("running", "n", vec![[10, 42, 0, 4].into()]);
+    sandboxes.set(SandboxPod::new("ended", "n", "pod"), vec![[10, 42, 0, 2].into()]);
+    sandboxes.set(SandboxPod::new("running", "n", "pod"), vec![[10, 42, 0, 4].into()]);
     let (sender, receiver) = watch::channel(sandboxes);
     let forgetting = firewall::forget_flows(receiver);
     sender.send_if_modified(|all| all.remove("ended"));

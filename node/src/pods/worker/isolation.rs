@@ -5,7 +5,8 @@ use crate::node::firewall;
 use crate::pods::observed::{Observed, has_host_network, uid};
 use crate::pods::status;
 use crate::static_pods::is_static;
-use api_client::isolation::Enforcement;
+use api_client::Key;
+use api_client::isolation::{Enforcement, SandboxPod};
 use k8s_openapi::api::core::v1::Pod;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -28,14 +29,10 @@ impl Worker {
         if observed.sandbox().is_none() && !observed.is_stopped() {
             return;
         }
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let owner = SandboxPod { key: Key::of(pod), uid: uid(pod).to_owned(), is_static: is_static(pod) };
         let texts = observed.sandbox().into_iter().flat_map(|sandbox| &sandbox.ips);
         let addresses: Vec<IpAddr> = texts.filter_map(|text| text.parse().ok()).collect();
-        real.sandboxes.send_if_modified(|all| {
-            let is_changed = all.set(uid(pod), namespace, addresses);
-            all.set_pod(uid(pod), pod.metadata.name.as_deref().unwrap_or_default(), is_static(pod));
-            is_changed
-        });
+        real.sandboxes.send_if_modified(|all| all.set(owner, addresses));
     }
 
     /// Fails with the kubelet's event if a new sandbox of the pod would not be isolated.

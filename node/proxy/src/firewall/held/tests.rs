@@ -40,6 +40,12 @@ impl Node {
         self.sandboxes.send_modify(|all| all.complete(pods.iter().map(sandbox)));
     }
 
+    fn make_static(&self, namespace: &str, host: u8) {
+        let name = host.to_string();
+        let pod = SandboxPod { is_static: true, ..SandboxPod::new(&name, namespace, &name) };
+        self.sandboxes.send_modify(|all| assert!(!all.set(pod, vec![address(host)])));
+    }
+
     /// Applies one policy per pod. Returns the number of held entries.
     fn update(&self, pods: &[(&str, u8)]) -> usize {
         let policy = |&(namespace, host): &(&str, u8)| {
@@ -100,7 +106,9 @@ async fn a_hold_does_not_pass_to_another_namespace() {
         assert_eq!(node.update(&[]), held, "{namespace}");
     }
     let node = Node::holding(&[("a", 1)]);
-    node.sandboxes.send_modify(|all| assert!(all.remove("1") && all.set("new", "victim", vec![address(1)])));
+    node.sandboxes.send_modify(|all| {
+        assert!(all.remove("1") && all.set(SandboxPod::new("new", "victim", "pod"), vec![address(1)]))
+    });
     assert_eq!(node.release(SECOND, |_| pending()).await, 0);
 }
 
@@ -125,7 +133,7 @@ async fn a_static_pod_is_released_only_by_its_mirror_or_a_certain_absence() {
         (mirror("1"), [0, 0]),
     ] {
         let node = Node::holding(&[("a", 1)]);
-        node.sandboxes.send_modify(|all| all.set_pod("1", "1", true));
+        node.make_static("a", 1);
         let read = |_| async { if let Some(read) = &response { read.clone() } else { pending().await } };
         assert_eq!([node.release(SECOND, read).await, node.release(60 * SECOND, read).await], held, "{response:?}");
     }
@@ -134,7 +142,7 @@ async fn a_static_pod_is_released_only_by_its_mirror_or_a_certain_absence() {
 #[tokio::test(start_paused = true)]
 async fn a_replaced_static_pod_stays_isolated_while_a_policy_selects_the_new_mirror() {
     let node = Node::holding(&[("a", 1)]);
-    node.sandboxes.send_modify(|all| all.set_pod("1", "1", true));
+    node.make_static("a", 1);
     node.enforcement.send_if_modified(|all| all.set_selector(Key::new("a", "all"), from_value(json!({})).unwrap()));
     let read = |_| ready(found(&json!({"namespace": "a", "annotations": {MIRROR_ANNOTATION: "new"}})));
     assert_eq!(node.release(60 * SECOND, read).await, 2);
