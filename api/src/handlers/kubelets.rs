@@ -5,6 +5,7 @@
 
 use crate::config::KubeletClient;
 use crate::outbound::Trust;
+use crate::outbound::turns::Turns;
 use crate::tunnels::{self, Tunnels};
 use ::http::header::{HOST, HeaderValue};
 use ::http::{Request, Response};
@@ -25,6 +26,9 @@ use tokio_rustls::TlsConnector;
 
 /// Time limit for connecting, including the lookup of the host name and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Concurrent handshakes of one owner with one kubelet. Further ones wait, within [`CONNECT_TIMEOUT`]. A node agent closes the
+/// oldest handshake when it has 256, and cannot know whose request it serves.
+const HANDSHAKES_MAX: usize = 8;
 /// Concurrent lookups of the names of nodes. Nodes with an IP address need none.
 const LOOKUPS_MAX: usize = 16;
 /// Longest host name in DNS. Nodes report their addresses themselves.
@@ -73,6 +77,8 @@ pub struct Kubelets {
     is_insecure: bool,
     resolver: Resolver,
     tunnels: Arc<Tunnels>,
+    /// By node and owner. The limit of forwarded requests bounds these queues.
+    handshakes: Arc<Turns<HANDSHAKES_MAX, { usize::MAX }>>,
 }
 
 /// Both send the client certificate.
@@ -162,7 +168,8 @@ impl Kubelets {
         insecure.dangerous().set_certificate_verifier(Arc::new(Verifier { provider, check: None }));
         let [verifying, insecure] = [config, insecure].map(|config| TlsConnector::from(Arc::new(config)));
         let tls = Arc::new(RwLock::new(Connectors { verifying, insecure }));
-        Ok(Self { tls, is_insecure: false, resolver: Resolver::new(LOOKUPS_MAX), tunnels: Arc::default() })
+        let resolver = Resolver::new(LOOKUPS_MAX);
+        Ok(Self { tls, is_insecure: false, resolver, tunnels: Arc::default(), handshakes: Arc::default() })
     }
 
     /// If true, accepts every certificate of a kubelet. Agents and loopback addresses are still verified.
@@ -202,7 +209,7 @@ impl Kubelets {
     }
 
     /// Sends a request on a new connection. The response must begin within `response_time`, if that is set.
-    /// `owner` selects the queue in [`Tunnels::dial`].
+    /// `owner` selects the queues for the handshake and in [`Tunnels::dial`].
     pub(crate) async fn send(
         &self,
         owner: &str,
@@ -219,6 +226,11 @@ impl Kubelets {
     }
 
     async fn connect(&self, owner: &str, endpoint: &Endpoint) -> Result<Io, AskError> {
+        let _turn = if endpoint.protocol == Protocol::Kubelet {
+            self.handshakes.take_by_key(&format!("{}/{owner}", endpoint.node), Duration::MAX).await.ok()
+        } else {
+            None
+        };
         let io = self.dial(owner, endpoint).await?;
         let tls = match endpoint.protocol {
             Protocol::Kubelet if self.is_verified(endpoint) => self.tls.read().verifying.clone(),
@@ -271,6 +283,7 @@ fn address(node: &Value) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use serde_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -329,6 +342,32 @@ mod tests {
         assert!(insecure.is_verified(&Endpoint { name: Some("agent".to_owned()), ..at("192.0.2.1") }));
         assert!(insecure.is_verified(&at("127.0.0.1")));
         assert!(matches!(insecure.dial("user", &at("::ffff:127.0.0.1")).await, Err(AskError::Forbidden(_))));
+    }
+
+    #[tokio::test]
+    async fn the_handshakes_of_one_user_with_a_kubelet_are_limited() {
+        let own = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
+        let (cert_pem, key_pem) = (own.cert.pem().into_bytes(), own.signing_key.serialize_pem().into_bytes());
+        let kubelets = Kubelets::new(&KubeletClient { ca_pem: cert_pem.clone(), cert_pem, key_pem }).unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let at = |node: &str, host: &str| Endpoint {
+            node: node.to_owned(),
+            host: host.to_owned(),
+            port,
+            protocol: Protocol::Kubelet,
+            name: None,
+        };
+        let silent = at("n", "127.0.0.1");
+        let mut running: Vec<_> = (0..HANDSHAKES_MAX).map(|_| Box::pin(kubelets.connect("a", &silent))).collect();
+        for handshake in &mut running {
+            assert!(futures::poll!(handshake).is_pending());
+        }
+        // This address is rejected as soon as it is dialled.
+        let is_dialled = |owner, node| kubelets.connect(owner, &at(node, "0.0.0.0")).now_or_never().is_some();
+        assert_eq!([is_dialled("a", "n"), is_dialled("b", "n"), is_dialled("a", "other")], [false, true, true]);
+        running.truncate(HANDSHAKES_MAX - 1);
+        assert!(is_dialled("a", "n"));
     }
 
     #[test]
