@@ -2,7 +2,7 @@
 
 use ::http::header::{HeaderMap, HeaderName, HeaderValue};
 
-const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// A longer id from a client is replaced by a new one.
 const ID_BYTES_MAX: usize = 64;
 

@@ -239,6 +239,10 @@ impl App {
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));
                 }
+                // Only the event of the extension has the object of the request. The id connects it with the one of this server.
+                if self.handlers.extension(&cx).is_some() {
+                    request.headers_mut().insert(audit_id::AUDIT_ID, id.clone());
+                }
                 self.unblocked(Arc::new(cx), &user, started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),

@@ -127,6 +127,20 @@ async fn an_extension_is_discovered_and_gets_requests_while_it_is_available() {
 }
 
 #[tokio::test]
+async fn an_extension_gets_the_audit_id_of_the_request() {
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    add_service(admin, "v1.g.io").await;
+    let too_long = "a".repeat(65);
+    for headers in [&[][..], &[("audit-id", "own")], &[("audit-id", too_long.as_str())]] {
+        let got = admin.ask(Method::GET, "/apis/g.io/v1/things", headers, Vec::new()).await;
+        let seen: Vec<&str> = got.text.lines().filter_map(|line| line.strip_prefix("audit-id: ")).collect();
+        assert_eq!(seen, [got.headers["audit-id"].to_str().unwrap()]);
+    }
+}
+
+#[tokio::test]
 async fn the_condition_distinguishes_missing_slices_from_missing_endpoints() {
     let (server, port) = start().await;
     let admin = &mut server.admin().await;
