@@ -29,7 +29,8 @@ pub(crate) async fn serve(
     if !extension.is_available {
         return Ok(respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n"));
     }
-    let mut request = forward::request(cx, head, cx.info.path())?;
+    let url = forward::with_query(cx.info.path(), &cx.info.query().raw_without_ignored());
+    let mut request = forward::request(cx, head, url)?;
     let identified = identify(&cx.user, request.headers_mut());
     identified.ok_or_else(|| {
         Status::bad_request("the name, a group or an attribute of the user cannot be sent in a header")

@@ -44,11 +44,11 @@ impl Call<'_> {
             // Relative links need the slash.
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-            set(response.headers_mut(), LOCATION, forward::with_query(self.cx, &format!("{prefix}/")));
+            set(response.headers_mut(), LOCATION, forward::with_query(&format!("{prefix}/"), info.query().raw()));
             return Ok(response);
         }
-        let mut request =
-            forward::request(self.cx, self.head, if path.is_empty() { "/" } else { path })?.map(|()| body.streamed());
+        let url = forward::with_query(if path.is_empty() { "/" } else { path }, info.query().raw());
+        let mut request = forward::request(self.cx, self.head, url)?.map(|()| body.streamed());
         set(request.headers_mut(), HeaderName::from_static("x-forwarded-uri"), escape_path(info.path()));
         if target.protocol == Protocol::Kubelet {
             // Kubelets ignore this. An API server whose address a node reports as its own drops the rights of the certificate.

@@ -31,25 +31,25 @@ const FORWARDED_PER_USER_MAX: usize = 1024;
 const BACKEND_BYTES: usize = 64 * 1024;
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// The head of the client's request with another path, which is not encoded yet.
+/// The head of the client's request with another URL; see [`with_query`].
 ///
 /// # Errors
-/// 400 if the URL becomes too long.
-pub(crate) fn request(cx: &RequestContext, head: &Parts, path: &str) -> Result<Request<()>, Status> {
+/// 400 if the URL is too long.
+pub(crate) fn request(cx: &RequestContext, head: &Parts, url: String) -> Result<Request<()>, Status> {
     let mut headers = headers::forwarded(&head.headers);
     if let Some(address) = cx.address.map(|address| address.to_string()) {
         let hops: Vec<&str> = headers::items(&head.headers, FORWARDED_FOR).chain([address.as_str()]).collect();
         headers.extend(HeaderValue::try_from(hops.join(", ")).map(|hops| (FORWARDED_FOR, hops)));
     }
-    let request = Request::builder().method(&head.method).uri(with_query(cx, path)).body(());
+    let request = Request::builder().method(&head.method).uri(url).body(());
     let mut request = request.map_err(|error| Status::bad_request(error.to_string()))?;
     *request.headers_mut() = headers;
     Ok(request)
 }
 
-/// The encoded path, followed by the client's query.
-pub(crate) fn with_query(cx: &RequestContext, path: &str) -> String {
-    match cx.info.query().raw() {
+/// The encoded path, followed by a query that is already encoded.
+pub(crate) fn with_query(path: &str, query: &str) -> String {
+    match query {
         "" => escape_path(path),
         query => format!("{}?{query}", escape_path(path)),
     }

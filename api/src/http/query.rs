@@ -38,9 +38,7 @@ impl Query {
         query.text.reserve(2 * raw.len());
         query.text.push_str(raw);
         query.raw_bytes = raw.len();
-        for pair in raw.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (Some(key), Some(value)) = (unescape(key, b' '), unescape(value, b' ')) else { continue };
+        for (key, value) in raw.split('&').filter_map(decode_pair) {
             let start = query.text.len();
             query.text.push_str(&key);
             query.text.push_str(&value);
@@ -52,6 +50,11 @@ impl Query {
     /// The query as it was sent. Only for requests that are forwarded.
     pub(crate) fn raw(&self) -> &str {
         &self.text[..self.raw_bytes]
+    }
+
+    /// As [`Self::raw`], without the ignored pairs. Another parser could find parameters in them that were not authorized.
+    pub(crate) fn raw_without_ignored(&self) -> String {
+        self.raw().split('&').filter(|pair| decode_pair(pair).is_some()).collect::<Vec<_>>().join("&")
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -98,6 +101,15 @@ impl Query {
     pub(crate) fn revision(&self) -> Result<Option<i64>, Status> {
         self.get("resourceVersion").filter(|text| !text.is_empty()).map(parse_revision).transpose()
     }
+}
+
+/// The key and the value; `None` if the pair is ignored.
+fn decode_pair(pair: &str) -> Option<(Cow<'_, str>, Cow<'_, str>)> {
+    if pair.is_empty() || pair.contains(';') {
+        return None;
+    }
+    let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+    Some((unescape(key, b' ')?, unescape(value, b' ')?))
 }
 
 fn parse_revision(text: &str) -> Result<i64, Status> {

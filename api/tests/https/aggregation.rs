@@ -141,6 +141,18 @@ async fn an_extension_gets_the_audit_id_of_the_request() {
 }
 
 #[tokio::test]
+async fn an_extension_gets_no_parameters_that_authorization_has_ignored() {
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.g.io", port).await;
+    add_service(admin, "v1.g.io").await;
+    for (sent, expected) in [("?a;watch=1&b=%3B+c&watch=%zz&d", "?b=%3B+c&d"), ("?a;watch=1", "")] {
+        let seen = admin.get(&format!("/apis/g.io/v1/things{sent}")).await.text;
+        assert!(seen.starts_with(&format!("GET /apis/g.io/v1/things{expected} ")), "{seen}");
+    }
+}
+
+#[tokio::test]
 async fn the_condition_distinguishes_missing_slices_from_missing_endpoints() {
     let (server, port) = start().await;
     let admin = &mut server.admin().await;
