@@ -29,7 +29,7 @@ pub(crate) use log::Log;
 pub use log::{Config as LogConfig, Format, Mode};
 use objects::Budget;
 pub use policy::Policy;
-pub(crate) use record::{Ending, Record};
+pub(crate) use record::{Ending, Record, WithoutObject};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,7 @@
 //! front-proxy certificate.
 
 use super::Route;
+use crate::audit::WithoutObject;
 use crate::auth::UserInfo;
 use crate::filters::body_limit;
 use crate::http::query::escape;
@@ -35,7 +36,7 @@ pub(crate) async fn serve(
     identified.ok_or_else(|| {
         Status::bad_request("the name, a group or an attribute of the user cannot be sent in a header")
     })?;
-    let response = if cx.info.is_long_running() || headers::upgrade(request.headers()).is_some() {
+    let mut response = if cx.info.is_long_running() || headers::upgrade(request.headers()).is_some() {
         // Only long-running requests may wait for their body, because they have no seats.
         let body = match cx.info.is_long_running() {
             true => body,
@@ -50,6 +51,8 @@ pub(crate) async fn serve(
         let response = extension.client.send(registry, request.map(|()| body)).await.map_err(forward::unreachable)?;
         client::forwarded(response).map_err(forward::unreachable)?.map(Body::boxed)
     };
+    // kube-apiserver does not record these bodies, so audit policies have no exceptions for the credentials that extensions issue.
+    response.extensions_mut().insert(WithoutObject);
     Ok(forward::without_redirect(response))
 }
 

@@ -201,7 +201,9 @@ impl Record {
         let whole = response.body().whole();
         let status = whole.as_ref().and_then(|body| objects::status(response.headers(), body));
         // Streams have no object, but errors instead of a stream do.
-        let wants_object = self.settings.level == Level::RequestResponse && (!is_long_running || status.is_some());
+        let wants_object = self.settings.level == Level::RequestResponse
+            && (!is_long_running || status.is_some())
+            && response.extensions().get::<WithoutObject>().is_none();
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
         self.event.lock().set_status(status);
@@ -273,6 +275,10 @@ impl std::fmt::Debug for Record {
         f.write_str("Record")
     }
 }
+
+/// Marks a response whose body is not recorded at any level.
+#[derive(Clone)]
+pub(crate) struct WithoutObject;
 
 /// Keeps the record of a response that is produced while it is sent.
 pub(crate) struct Ending {

@@ -1,11 +1,13 @@
 //! Extension API servers, and the metrics API.
 
 use crate::attacks::slow;
+use crate::audit::Audited;
 use crate::backend::{self, UPGRADED, response};
 use crate::client::{Connection, Reply};
 use crate::pki::Ca;
 use crate::streams::{add_pod, open};
 use crate::{Server, configured};
+use api::audit::Mode;
 use api::config::FrontProxy;
 use http::Method;
 use serde_json::{Value, json};
@@ -41,6 +43,9 @@ fn extension(request: &str) -> String {
             response("200 OK", json!({"paths": {}, "components": {"schemas": {"g.Thing": {"type": "object"}}}}))
         }
         [.., "away"] => response("302 Found\r\nlocation: https://elsewhere/", ""),
+        [.., "credential"] => {
+            response("200 OK\r\ncontent-type: application/json", json!({"kind": "Thing", "token": "secret"}))
+        }
         [.., "console"] => UPGRADED.to_owned(),
         _ => response("200 OK", request),
     }
@@ -138,6 +143,20 @@ async fn an_extension_gets_the_audit_id_of_the_request() {
         let seen: Vec<&str> = got.text.lines().filter_map(|line| line.strip_prefix("audit-id: ")).collect();
         assert_eq!(seen, [got.headers["audit-id"].to_str().unwrap()]);
     }
+}
+
+#[tokio::test]
+async fn the_response_of_an_extension_is_not_in_the_audit_log() {
+    const PATH: &str = "/apis/g.io/v1/things/credential";
+    let (ca, rules) = (Ca::new("front-proxy"), "[{level: RequestResponse, omitStages: [RequestReceived]}]");
+    let audited =
+        Audited::configured(rules, Mode::Blocking, |config| config.front_proxy = Some(front_proxy(&ca))).await;
+    let admin = &mut audited.server.admin().await;
+    register(admin, "v1.g.io", backend::start(&audited.server.ca.server(), &ca, extension).await).await;
+    add_service(admin, "v1.g.io").await;
+    assert_eq!(admin.get(PATH).await.json()["token"], "secret");
+    let event = &audited.wait_for(PATH, 1).await[0];
+    assert_eq!((&event["responseStatus"]["code"], &event["responseObject"]), (&json!(200), &Value::Null));
 }
 
 #[tokio::test]
