@@ -91,7 +91,7 @@ fn accept(object: &mut Value, mut converted: Value, desired: &str) -> Result<(),
             return Err(format!("must have the same {field}: {} != {}", read(object), read(&converted)));
         }
     }
-    // Invalid entries that the client has sent are not a failure of the webhook.
+    // Validate each map only if the webhook changed it. Errors in an unchanged map come from the client.
     let labels = meta::labels(&converted).filter(|labels| Some(*labels) != meta::labels(object));
     let annotations = meta::annotations(&converted).filter(|entries| Some(*entries) != meta::annotations(object));
     let mut errors = meta::validate_labels(labels, &Path::of(&["metadata", "labels"]));

@@ -47,7 +47,7 @@ pub(crate) fn request(cx: &RequestContext, head: &Parts, url: String) -> Result<
     Ok(request)
 }
 
-/// The encoded path, followed by a query that is already encoded.
+/// Percent-encodes `path` and appends `query`, which must already be encoded.
 pub(crate) fn with_query(path: &str, query: &str) -> String {
     match query {
         "" => escape_path(path),

@@ -239,7 +239,7 @@ impl App {
                 if let Caller::Peer(peer) = caller {
                     cx.connection = Some(Arc::clone(&peer.usage));
                 }
-                // Only the event of the extension has the object of the request. The id connects it with the one of this server.
+                // With the same id, the audit events of both servers can be matched. Only the extension logs the bodies.
                 if self.handlers.extension(&cx).is_some() {
                     request.headers_mut().insert(audit_id::AUDIT_ID, id.clone());
                 }

@@ -50,11 +50,11 @@ pub enum StorageError {
         /// pages.
         inconsistent: String,
     },
-    /// A watch from a compacted revision.
+    /// A watch from a compacted revision, or from one that is available only in a history that it may not read.
     #[error("too old resource version: {requested} ({oldest})")]
     WatchExpired {
         requested: i64,
-        /// The oldest revision that can still be watched.
+        /// The oldest revision that can still be watched, or else the current one of the cache.
         oldest: i64,
     },
     /// The watch cache is being filled.

@@ -73,7 +73,7 @@ impl Client {
         });
         // The address only fills the `:authority` header.
         let channel = Endpoint::from_static("http://localhost")
-            // Late responses to cancelled calls count for this limit, and clients of logs and exec can cancel calls.
+            // No limit: late responses to cancelled calls count as resets, so clients of logs could close this shared connection.
             .http2_max_local_error_reset_streams(None)
             .connect_with_connector_lazy(connector);
         Self {

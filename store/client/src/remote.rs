@@ -122,7 +122,7 @@ fn endpoint(url: &str, options: &RemoteOptions) -> std::result::Result<Endpoint,
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        // Late responses to cancelled requests count for this limit, so any client of the API could close the connection.
+        // No limit: late responses to cancelled requests count as resets, so any API client could close this shared connection.
         .http2_max_local_error_reset_streams(None)
         .tcp_nodelay(true);
     if !url.starts_with("https://") {

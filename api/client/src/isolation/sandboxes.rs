@@ -37,7 +37,7 @@ pub struct SandboxAddresses {
 }
 
 impl SandboxAddresses {
-    /// Replaces the addresses of a pod. Returns true if they have changed.
+    /// Records a pod and its addresses; an empty list removes it. Returns true if its addresses or namespace have changed.
     pub fn set(&mut self, pod: SandboxPod, addresses: Vec<IpAddr>) -> bool {
         if addresses.is_empty() {
             return self.remove(&pod.uid);

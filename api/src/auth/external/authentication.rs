@@ -209,7 +209,7 @@ impl Webhook {
             .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
         let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
         if status["authenticated"] != true || user.username.is_empty() {
-            // Not cached, because the token may be valid: guessed ones can overload the backend of the webhook.
+            // Do not cache errors: an attacker who overloads the webhook's backend could otherwise lock out valid tokens.
             if let Some(error) = status["error"].as_str().filter(|error| !error.is_empty()) {
                 return Err(error.to_owned());
             }

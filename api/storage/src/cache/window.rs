@@ -1,8 +1,9 @@
 //! Window of the recent changes of a resource, which every watcher reads at its own pace.
 //!
 //! Cursors are ordered: `floor <= cursor <= end`. Changes are dropped without waiting for slow watchers. A watcher whose
-//! cursor falls below the floor continues from the store's history. A watch by an indexed field, such as that of one node's pods,
-//! can also start below the floor if no later change with its value was dropped ([`Dropped`]).
+//! cursor falls below the floor continues from the store's history, or ends with 410 if it may not read that.
+//! A watch by an indexed field, namespace or name can also start below the floor if no later change with its field value or in its
+//! namespace was dropped ([`Dropped`]).
 
 use super::change::ObjectChange;
 use super::dropped::Dropped;
@@ -62,7 +63,7 @@ pub(crate) struct Window {
     changes: VecDeque<Arc<ObjectChange>>,
     floor: i64,
     dropped_by_field: Dropped,
-    /// By [`folder_of`] the key.
+    /// By the [`namespace_segment`] of the key.
     dropped_by_namespace: Dropped,
     bytes: usize,
     topics: Topics,
@@ -119,7 +120,7 @@ impl Window {
                 self.bytes -= oldest.bytes();
                 self.topics.drop_oldest(&oldest);
                 self.dropped_by_field.record(&oldest, self.indexed_fields);
-                self.dropped_by_namespace.set(folder_of(oldest.object().key()), revision);
+                self.dropped_by_namespace.set(namespace_segment(oldest.object().key()), revision);
             }
             self.floor = revision;
         }
@@ -130,7 +131,7 @@ impl Window {
         let floor = match key {
             TopicKey::Field(_, value) => self.dropped_by_field.floor_of(value),
             TopicKey::Namespace(namespace) => self.dropped_by_namespace.floor_of(namespace),
-            TopicKey::Name(key) => self.dropped_by_namespace.floor_of(folder_of(key)),
+            TopicKey::Name(key) => self.dropped_by_namespace.floor_of(namespace_segment(key)),
             TopicKey::All => self.floor,
         };
         if revision < floor {
@@ -199,8 +200,8 @@ impl Window {
     }
 }
 
-/// The part of a key before the name: the namespace, or one text for all objects of a cluster-scoped resource.
-fn folder_of(key: &[u8]) -> &str {
+/// The key segment before the name: the namespace, or the last segment of the key prefix for a cluster-scoped resource.
+fn namespace_segment(key: &[u8]) -> &str {
     key.rsplit(|byte| *byte == b'/').nth(1).and_then(|folder| str::from_utf8(folder).ok()).unwrap_or_default()
 }
 
