@@ -6,8 +6,8 @@
 use rand::Rng;
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 
 use super::payload::{File, Payload};
@@ -113,11 +113,16 @@ fn write_file(folder: &Path, path: &str, file: &File, group: Option<u32>) -> io:
         fs::create_dir_all(parent)?;
         set_mode(parent, FOLDER_MODE)?;
     }
-    fs::write(&path, &file.data)?;
+    create_private(&path)?.write_all(&file.data)?;
     if file.owner.is_some() {
         chown(&path, file.owner, None)?;
     }
     set_mode(&path, mode(file, group))
+}
+
+/// Running containers can already open the new file, and a descriptor stays valid after the final mode is set.
+fn create_private(path: &Path) -> io::Result<fs::File> {
+    fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }
 
 fn mode(file: &File, group: Option<u32>) -> u32 {
@@ -176,6 +181,13 @@ mod tests {
     fn payload(files: &[(&str, &str)]) -> Payload {
         let file = |text: &str| File { data: text.as_bytes().to_vec(), mode: 0o640, owner: None };
         files.iter().map(|(path, text)| ((*path).to_owned(), file(text))).collect()
+    }
+
+    #[test]
+    fn other_users_cannot_open_a_file_before_it_has_its_mode() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = create_private(&folder.path().join("token")).unwrap();
+        assert_eq!(file.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 
     #[test]
