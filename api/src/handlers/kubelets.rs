@@ -16,7 +16,7 @@ use api_streams::tls::Verifier;
 use daemon::certificates::Roots;
 use daemon::resolver::{Resolver, is_dialable};
 use parking_lot::RwLock;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -150,9 +150,7 @@ impl Kubelets {
         let roots = Roots::new(&certificates(&client.ca_pem, "CA of the agents")?)
             .map_err(|error| format!("CA of the agents: {error}"))?;
         let chain = certificates(&client.cert_pem, "client certificate")?;
-        let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut &*client.key_pem)
-            .map_err(|error| format!("client key: {error}"))?
-            .ok_or("client key: no key found")?;
+        let key = daemon::certificates::private_key(&client.key_pem).map_err(|error| format!("client key: {error}"))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = Verifier { provider: Arc::clone(&provider), check: Some(Arc::new(Trust::from(roots))) };
         let mut config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -299,7 +297,10 @@ mod tests {
                 .with_safe_default_protocol_versions()
                 .unwrap()
                 .with_no_client_auth()
-                .with_single_cert(chain, PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()))
+                .with_single_cert(
+                    chain,
+                    rustls::pki_types::PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into()),
+                )
                 .unwrap();
         config.send_tls13_tickets = tickets;
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub fn server_config(
     client_ca: &[CertificateDer<'static>],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let chain = certificates(&material.cert_chain_pem, "the serving certificate")?;
-    let key = PrivateKeyDer::from_pem_slice(&material.key_pem)
+    let key = daemon::certificates::private_key(&material.key_pem)
         .map_err(|error| TlsError::Pem { what: "the serving key", reason: error.to_string() })?;
     let provider = Arc::new(super::ciphers::provider());
     let verifier = AnyClient { hints: subjects(client_ca), provider: Arc::clone(&provider) };

@@ -64,7 +64,7 @@ impl Settings {
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
-        let key = rustls_pemfile::private_key(&mut &key[..])?.ok_or("the client key is not in PEM format")?;
+        let key = daemon::certificates::private_key(key)?;
         Ok(builder.with_client_auth_cert(certificates(chain), key)?)
     }
 }
@@ -127,6 +127,14 @@ mod tests {
     use crate::outbound::testing::{Chain, Server};
     use daemon::certificates::INTERMEDIATES_MAX;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem().trim().replace('\n', " ");
+        let settings =
+            Settings { ca_bundle: String::new(), is_insecure: true, identity: Some((Vec::new(), key.into())) };
+        assert_eq!(settings.connector().err().unwrap(), "no private key in PEM format");
+    }
 
     #[test]
     fn only_the_first_intermediates_of_a_server_are_used() {

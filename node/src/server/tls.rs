@@ -179,7 +179,7 @@ fn acceptor(certificates: &Certificates) -> Result<Acceptor, TlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let client_ca = rustls_pemfile::certs(&mut certificates.client_ca_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
     let chain = rustls_pemfile::certs(&mut certificates.certificate_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
-    let key = rustls_pemfile::private_key(&mut certificates.key_pem.as_slice())?.ok_or(TlsError::NoKey)?;
+    let key = daemon::certificates::private_key(&certificates.key_pem).map_err(|_| TlsError::NoKey)?;
     let verifier = Arc::new(ClientVerifier::new(&client_ca)?);
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

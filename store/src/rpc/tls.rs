@@ -166,8 +166,8 @@ impl Material {
     }
 
     fn identity(&self, files: &Tls) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), StartError> {
-        let key =
-            PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| unusable(&files.key_file, &error.to_string()))?;
+        let key = daemon::certificates::private_key(&self.key)
+            .map_err(|error| unusable(&files.key_file, &error.to_string()))?;
         Ok((certificates(&self.certificate, &files.cert_file)?, key))
     }
 

@@ -7,7 +7,6 @@ use api::auth::authority::Authority;
 use api::auth::keys::SigningKey;
 use rcgen::{KeyPair, PublicKeyData};
 use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 use std::path::Path;
 
 const DER_VERSION_0: [u8; 3] = [0x02, 1, 0];
@@ -57,7 +56,7 @@ impl Keys {
 
 /// Converts a key to PKCS #8, which the server expects. kubeadm writes PKCS #1 for RSA, and SEC 1 for ECDSA.
 fn pkcs8(pem: &str) -> Result<String> {
-    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
+    let key = daemon::certificates::private_key(pem.as_bytes())?;
     let pair = KeyPair::try_from(&key)?;
     if let PrivateKeyDer::Pkcs8(_) = key {
         return Ok(pair.serialize_pem());
