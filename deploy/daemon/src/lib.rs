@@ -7,6 +7,7 @@ pub mod addresses;
 pub mod backlog;
 pub mod certificates;
 pub mod descriptors;
+pub mod finisher;
 pub mod frames;
 pub mod gather;
 pub mod hop_by_hop;
@@ -20,5 +21,6 @@ pub mod tls;
 pub mod unsent;
 pub mod yielding;
 
+pub use finisher::Finisher;
 pub use resolver::Resolver;
 pub use supervisor::{OnError, Spawner, Supervisor, TaskKind};

@@ -201,7 +201,7 @@ impl Webhook {
         }
         let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
         let status = match self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await {
-            Ok(_turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed())).await,
+            Ok(turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed()), turn.into()).await,
             Err(_) => Err(outbound::Error::Timeout),
         };
         let status = status

@@ -14,8 +14,10 @@ use api_machinery::value::str_or_empty;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
@@ -205,8 +207,8 @@ impl Webhook {
             return Ok(known);
         }
         let responses = self.responses.load(Relaxed);
-        let _turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
-            Ok(turn) => turn,
+        let turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
+            Ok(turn) => Arc::new(turn),
             Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
                 return Err(Error::Timeout.to_string());
             }
@@ -220,7 +222,7 @@ impl Webhook {
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
         }
-        let status = match self.call(&review).await {
+        let status = match self.call(&review, &turn).await {
             Ok(status) => status,
             // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
             // or the response: many webhooks echo the request.
@@ -240,12 +242,12 @@ impl Webhook {
 
     /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
     /// could repeat a request until a single call fails.
-    async fn call(&self, review: &str) -> Result<Value, Error> {
+    async fn call(&self, review: &str, turn: &Arc<OwnedSemaphorePermit>) -> Result<Value, Error> {
         let deadline = Instant::now() + self.timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
         loop {
-            match (self.remote.review(review, remaining()).await, pauses.next()) {
+            match (self.remote.review(review, remaining(), Arc::clone(turn)).await, pauses.next()) {
                 (Err(error), Some(pause)) if !self.denies_on_failure && error.is_transient() && pause < remaining() => {
                     tokio::time::sleep(pause).await;
                 }

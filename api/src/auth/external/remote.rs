@@ -7,16 +7,20 @@ use ::http::Request;
 use api_machinery::value::{items_at, str_or_empty};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use daemon::Finisher;
 use serde_json::{Value, json};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// A larger response rejects the token or denies the request.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Remote {
-    client: Client,
+    client: Arc<Client>,
+    finisher: Finisher,
 }
 
 impl Remote {
@@ -41,15 +45,45 @@ impl Remote {
             "caBundle": STANDARD.encode(file_or_data(cluster, "certificate-authority", &mut read)?),
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
-        Ok(Self { client: client.with_credentials(&Credentials::of_user(user, &mut read)?) })
+        let client = Arc::new(client.with_credentials(&Credentials::of_user(user, &mut read)?));
+        Ok(Self { client, finisher: Finisher::default() })
     }
 
-    /// Posts a review and returns its status.
-    pub(super) async fn review(&self, review: &str, timeout: Duration) -> Result<Value, Error> {
+    /// Posts a review and returns its status. Keeps `turn` until the webhook has responded, even if the caller is cancelled.
+    pub(super) async fn review(
+        &self,
+        review: &str,
+        timeout: Duration,
+        turn: Arc<OwnedSemaphorePermit>,
+    ) -> Result<Value, Error> {
         let request = Request::post(self.client.path()).body(review.to_owned().into())?;
-        let bytes = self.client.call(None, request, timeout, RESPONSE_BYTES_MAX).await?;
+        let client = Arc::clone(&self.client);
+        let call = async move {
+            let _turn = turn;
+            client.call(None, request, timeout, RESPONSE_BYTES_MAX).await
+        };
+        let bytes = self.finisher.run(call).await?;
         let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| Error::Body(error.into()))?;
         let status = review.get_mut("status").map(Value::take).filter(Value::is_object);
         status.ok_or_else(|| Error::Body("it has no status".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outbound::testing::Server;
+    use futures::FutureExt;
+    use tokio::sync::Semaphore;
+
+    #[tokio::test]
+    async fn a_cancelled_review_keeps_its_turn_until_the_webhook_has_responded() {
+        let server = Server::start(|_, _| json!({"status": {}})).await;
+        let remote = Remote { client: Arc::new(Client::of(&server.config("/"))), finisher: Finisher::default() };
+        let turns = Arc::new(Semaphore::new(1));
+        let turn = Arc::new(Arc::clone(&turns).try_acquire_owned().unwrap());
+        assert!(remote.review("{}", Duration::from_secs(600), turn).now_or_never().is_none());
+        let _next = turns.acquire().await;
+        assert_eq!(server.take().len(), 1);
     }
 }
