@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use daemon::Finisher;
 use kube::Client;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -92,7 +93,8 @@ impl Access {
             client: client.clone(),
             path,
             verdict,
-            running: Semaphore::new(REVIEWS_MAX),
+            running: Arc::new(Semaphore::new(REVIEWS_MAX)),
+            finisher: Finisher::default(),
             queues: Mutex::default(),
             results: Mutex::default(),
         };
@@ -188,7 +190,9 @@ struct Reviews {
     path: &'static str,
     /// The field of the status that is true in a positive result.
     verdict: &'static str,
-    running: Semaphore,
+    running: Arc<Semaphore>,
+    /// The API server completes a review even if its client disconnects.
+    finisher: Finisher,
     /// By the whole address, because the pods of a node share an IPv6 network. The limit of connections bounds their number.
     queues: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
     /// By the hash of the request.
@@ -236,10 +240,15 @@ impl Reviews {
     }
 
     async fn post(&self, address: Option<IpAddr>, body: Vec<u8>) -> kube::Result<Value> {
-        let _turn = self.queue(address).acquire_owned().await;
-        let _running = self.running.acquire().await;
+        let turn = self.queue(address).acquire_owned().await;
+        let running = Arc::clone(&self.running).acquire_owned().await;
         let request = Request::post(self.path).header(header::CONTENT_TYPE, "application/json").body(body);
-        self.client.request(request.map_err(kube::Error::HttpError)?).await
+        let (client, request) = (self.client.clone(), request.map_err(kube::Error::HttpError)?);
+        let call = async move {
+            let _permits = (turn, running);
+            tokio::time::timeout(REVIEW_TIMEOUT, client.request(request)).await
+        };
+        self.finisher.run(call).await.map_err(|elapsed| kube::Error::Service(elapsed.into()))?
     }
 }
 
@@ -328,6 +337,26 @@ mod tests {
             assert!(futures::FutureExt::now_or_never(guess).is_none());
         }
         assert_eq!(access.check(None, &valid).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_cannot_start_more_reviews_by_disconnecting() {
+        let reviews = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&reviews);
+        let never_responds = tower::service_fn(move |_: Request<kube::client::Body>| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            std::future::pending::<kube::Result<Response<String>>>()
+        });
+        let access = Access::new(&Client::new(never_responds, "default"), "n", Restrictions::default());
+        for expected in [1, 2] {
+            for _ in 0..10 {
+                assert!(
+                    tokio::time::timeout(Duration::from_millis(3), access.tokens.ask(None, &json!({}))).await.is_err()
+                );
+            }
+            assert_eq!(reviews.load(Ordering::Relaxed), expected);
+            tokio::time::sleep(REVIEW_TIMEOUT).await;
+        }
     }
 
     #[tokio::test]

@@ -13,6 +13,7 @@ use axum::http::{Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Router};
+use daemon::Finisher;
 use futures::FutureExt;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -22,6 +23,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 
 /// Time limit for everything before the upgrade.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,11 +39,13 @@ pub(super) fn routes() -> Router<Arc<Backend>> {
     paths
         .into_iter()
         .fold(Router::new(), |router, path| router.route(path, on(MethodFilter::GET.or(MethodFilter::POST), serve)))
+        .layer(Extension(Arc::new(Finisher::default())))
 }
 
 async fn serve(
     State(backend): State<Arc<Backend>>,
     Extension(caller): Extension<Arc<Caller>>,
+    Extension(finisher): Extension<Arc<Finisher>>,
     Path(names): Path<HashMap<String, String>>,
     Query(query): Query<Vec<(String, String)>>,
     mut head: Parts,
@@ -52,8 +56,7 @@ async fn serve(
     let upgraded = upgraded.ok_or_else(|| (StatusCode::BAD_REQUEST, "Upgrade request required".to_owned()))?;
     let start = async {
         let id = find(&backend, &names).await?;
-        let url = backend.runtime.stream_url(&id, &stream).await.map_err(internal)?;
-        ask_runtime(&url, &head).await
+        open(&finisher, async move { backend.runtime.stream_url(&id, &stream).await }, head).await
     };
     match tokio::time::timeout(START_TIMEOUT, start).await.map_err(internal)?? {
         Reply::Response(response) => Ok(response.map(Body::new)),
@@ -107,6 +110,26 @@ async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<Stri
     running.map(|one| one.id).ok_or_else(|| internal(format!("container not found ({container:?})")))
 }
 
+/// Requests the URL of a stream, even if the client disconnects. The runtime keeps an unused URL for a minute, and rejects the streams
+/// of all pods while it has 1,000.
+async fn open(
+    finisher: &Finisher,
+    url: impl Future<Output = Result<String, node_cri::Error>> + Send + 'static,
+    mut head: Parts,
+) -> Result<Reply, Failure> {
+    let client_left = CancellationToken::new();
+    let _guard = client_left.clone().drop_guard();
+    let call = async move {
+        let url = url.await.map_err(internal)?;
+        if client_left.is_cancelled() {
+            // Without an upgrade, the runtime discards the URL and runs no command.
+            head.headers.remove(header::UPGRADE);
+        }
+        ask_runtime(&url, &head).await
+    };
+    finisher.run(tokio::time::timeout(START_TIMEOUT, call)).await.map_err(internal)?
+}
+
 async fn ask_runtime(url: &str, head: &Parts) -> Result<Reply, Failure> {
     // cri-dockerd returns URLs without a scheme.
     let url: Uri = if url.starts_with("//") { format!("http:{url}").parse() } else { url.parse() }.map_err(internal)?;
@@ -129,10 +152,25 @@ fn internal(error: impl Display) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncBufReadExt, BufReader};
 
     fn read(url: &str) -> Result<Stream, String> {
         let url: Uri = url.parse().unwrap();
         parse(url.path(), &Query::<Vec<_>>::try_from_uri(&url).unwrap())
+    }
+
+    #[tokio::test]
+    async fn the_url_of_a_cancelled_stream_is_requested_without_an_upgrade() {
+        let runtime = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (finisher, (sender, url)) = (Finisher::default(), tokio::sync::oneshot::channel());
+        let request = Request::get("/exec").header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "websocket");
+        assert!(
+            open(&finisher, url.map(Result::unwrap), request.body(()).unwrap().into_parts().0).now_or_never().is_none()
+        );
+        sender.send(Ok(format!("http://{}/exec/token", runtime.local_addr().unwrap()))).expect("the call continues");
+        let (mut socket, mut head) = (BufReader::new(runtime.accept().await.unwrap().0), String::new());
+        while socket.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+        assert!(head.starts_with("GET /exec/token ") && !head.contains("websocket"), "{head}");
     }
 
     #[test]
