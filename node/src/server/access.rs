@@ -33,7 +33,7 @@ const RESULTS_MAX: usize = 1024;
 /// Concurrent reviews of each kind; further ones wait. Each client address has one at a time, because a stranger can send
 /// tokens whose review takes a second.
 const REVIEWS_MAX: usize = 4;
-/// Time limit of a review, including the wait.
+/// Time limit of a review, including the wait. A cancelled one continues for at most this time after it was sent.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 /// Longer tokens are rejected without a review.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;

@@ -110,13 +110,15 @@ async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<Stri
     running.map(|one| one.id).ok_or_else(|| internal(format!("container not found ({container:?})")))
 }
 
-/// Requests the URL of a stream, even if the client disconnects. The runtime keeps an unused URL for a minute, and rejects the streams
+/// Gets the URL of a stream and uses it, even if the client disconnects. The runtime keeps an unused URL for a minute, and rejects the streams
 /// of all pods while it has 1,000.
 async fn open(
     finisher: &Finisher,
     url: impl Future<Output = Result<String, node_cri::Error>> + Send + 'static,
     mut head: Parts,
 ) -> Result<Reply, Failure> {
+    // They refer to the finisher, which would then own itself.
+    head.extensions.clear();
     let client_left = CancellationToken::new();
     let _guard = client_left.clone().drop_guard();
     let call = async move {

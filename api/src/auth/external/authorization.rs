@@ -15,7 +15,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -58,8 +57,6 @@ pub(crate) struct Webhook {
     cache: Cache<Opinion>,
     request_turns: Turns,
     review_turns: Turns,
-    /// Number of successful calls.
-    responses: AtomicU64,
 }
 
 #[derive(Deserialize)]
@@ -177,7 +174,6 @@ impl Webhook {
             cache: Cache::new(),
             request_turns: Turns::default(),
             review_turns: Turns::default(),
-            responses: AtomicU64::new(0),
         })
     }
 
@@ -206,10 +202,10 @@ impl Webhook {
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
         }
-        let responses = self.responses.load(Relaxed);
+        let responses = self.remote.responses();
         let turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
             Ok(turn) => Arc::new(turn),
-            Err(NoTurn::Timeout) if self.responses.load(Relaxed) == responses => {
+            Err(NoTurn::Timeout) if self.remote.responses() == responses => {
                 return Err(Error::Timeout.to_string());
             }
             // The failure policy does not apply: users could skip a webhook that denies their requests by sending many.
@@ -231,7 +227,6 @@ impl Webhook {
             }
             Err(error) => return Err(error.to_string()),
         };
-        self.responses.fetch_add(1, Relaxed);
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
         let reason = str_or_empty(&status, &["reason"]).chars().take(REASON_CHARS_MAX).collect();
         let opinion = Opinion { allows, reason, error: String::new() };

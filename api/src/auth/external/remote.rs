@@ -11,6 +11,7 @@ use daemon::Finisher;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -21,6 +22,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Remote {
     client: Arc<Client>,
     finisher: Finisher,
+    responses: Arc<AtomicU64>,
 }
 
 impl Remote {
@@ -46,10 +48,15 @@ impl Remote {
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
         let client = Arc::new(client.with_credentials(&Credentials::of_user(user, &mut read)?));
-        Ok(Self { client, finisher: Finisher::default() })
+        Ok(Self { client, finisher: Finisher::default(), responses: Arc::default() })
     }
 
-    /// Posts a review and returns its status. Keeps `turn` until the webhook has responded, even if the caller is cancelled.
+    /// Number of successful reviews. It includes cancelled ones, so that a client cannot make the webhook appear to hang.
+    pub(super) fn responses(&self) -> u64 {
+        self.responses.load(Relaxed)
+    }
+
+    /// Posts a review and returns its status. If the caller is cancelled, the [`Finisher`] keeps the call and its `turn`.
     pub(super) async fn review(
         &self,
         review: &str,
@@ -57,15 +64,17 @@ impl Remote {
         turn: Arc<OwnedSemaphorePermit>,
     ) -> Result<Value, Error> {
         let request = Request::post(self.client.path()).body(review.to_owned().into())?;
-        let client = Arc::clone(&self.client);
+        let (client, responses) = (Arc::clone(&self.client), Arc::clone(&self.responses));
         let call = async move {
             let _turn = turn;
-            client.call(None, request, timeout, RESPONSE_BYTES_MAX).await
+            let bytes = client.call(None, request, timeout, RESPONSE_BYTES_MAX).await?;
+            let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| Error::Body(error.into()))?;
+            let status = review.get_mut("status").map(Value::take).filter(Value::is_object);
+            let status = status.ok_or_else(|| Error::Body("it has no status".into()))?;
+            responses.fetch_add(1, Relaxed);
+            Ok(status)
         };
-        let bytes = self.finisher.run(call).await?;
-        let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| Error::Body(error.into()))?;
-        let status = review.get_mut("status").map(Value::take).filter(Value::is_object);
-        status.ok_or_else(|| Error::Body("it has no status".into()))
+        self.finisher.run(call).await
     }
 }
 
@@ -79,11 +88,15 @@ mod tests {
     #[tokio::test]
     async fn a_cancelled_review_keeps_its_turn_until_the_webhook_has_responded() {
         let server = Server::start(|_, _| json!({"status": {}})).await;
-        let remote = Remote { client: Arc::new(Client::of(&server.config("/"))), finisher: Finisher::default() };
+        let remote = Remote {
+            client: Arc::new(Client::of(&server.config("/"))),
+            finisher: Finisher::default(),
+            responses: Arc::default(),
+        };
         let turns = Arc::new(Semaphore::new(1));
         let turn = Arc::new(Arc::clone(&turns).try_acquire_owned().unwrap());
         assert!(remote.review("{}", Duration::from_secs(600), turn).now_or_never().is_none());
         let _next = turns.acquire().await;
-        assert_eq!(server.take().len(), 1);
+        assert_eq!((server.take().len(), remote.responses()), (1, 1));
     }
 }
