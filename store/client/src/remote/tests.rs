@@ -1,4 +1,5 @@
 use super::*;
+use daemon::frames::{DATA, HEAD_BYTES, HEADERS, PREFACE_BYTES};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -51,16 +52,13 @@ fn a_request_above_the_limit_of_grpc_is_too_large() {
 struct Frames(TcpStream);
 
 impl Frames {
-    const PREFACE_BYTES: usize = 24;
-    const DATA: u8 = 0;
-    const HEADERS: u8 = 1;
     const RST_STREAM: u8 = 3;
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
 
     async fn accept(listener: &TcpListener) -> Self {
         let mut frames = Self(listener.accept().await.unwrap().0);
-        frames.0.read_exact(&mut [0; Self::PREFACE_BYTES]).await.unwrap();
+        frames.0.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
         frames.send(Self::SETTINGS, 0, &[]).await;
         frames
     }
@@ -73,7 +71,7 @@ impl Frames {
     /// Reads up to the next frame of this kind, and returns its stream.
     async fn wait_for(&mut self, kind: u8) -> u32 {
         loop {
-            let mut head = [0; 9];
+            let mut head = [0; HEAD_BYTES];
             self.0.read_exact(&mut head).await.expect("the connection is open");
             self.0.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await.unwrap();
             if head[3] == kind {
@@ -96,13 +94,13 @@ async fn late_responses_to_cancelled_requests_do_not_close_the_connection() {
     let mut running = request();
     let (mut server, mut cancelled) = (Frames::accept(&listener).await, Vec::new());
     for _ in 0..1_200 {
-        server.wait_for(Frames::HEADERS).await;
+        server.wait_for(HEADERS).await;
         running.abort();
         cancelled.push(server.wait_for(Frames::RST_STREAM).await);
         running = request();
     }
     for stream in cancelled {
-        server.send(Frames::DATA, stream, b"late").await;
+        server.send(DATA, stream, b"late").await;
     }
     server.send(Frames::PING, 0, &[0; 8]).await;
     server.wait_for(Frames::PING).await;
