@@ -117,7 +117,7 @@ async fn open(
     url: impl Future<Output = Result<String, node_cri::Error>> + Send + 'static,
     mut head: Parts,
 ) -> Result<Reply, Failure> {
-    // They refer to the finisher, which would then own itself.
+    // The extensions contain the finisher. A cancelled call that kept them would form a reference cycle.
     head.extensions.clear();
     let client_left = CancellationToken::new();
     let _guard = client_left.clone().drop_guard();

@@ -120,7 +120,7 @@ fn write_file(folder: &Path, path: &str, file: &File, group: Option<u32>) -> io:
     set_mode(&path, mode(file, group))
 }
 
-/// Running containers can already open the new file, and a descriptor stays valid after the final mode is set.
+/// Creates a file that only its owner can open. Running containers see it at once, and could keep it open after its final mode is set.
 fn create_private(path: &Path) -> io::Result<fs::File> {
     fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)
 }

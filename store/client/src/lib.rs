@@ -64,7 +64,7 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// True for a store in another process, whose memory for a watch this one cannot limit.
+    /// True for a store in another process. The API server cannot limit the memory that its watches take there.
     fn is_remote(&self) -> bool {
         false
     }

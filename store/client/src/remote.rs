@@ -219,7 +219,7 @@ fn error(status: &Status) -> Error {
     if let Some(documented) = Error::DOCUMENTED.iter().find(|documented| documented.message == status.message()) {
         return documented.clone();
     }
-    // 512 KiB above etcd's own limit, its gRPC server rejects the request first.
+    // A request that exceeds etcd's limit by more than 512 KiB gets this error from gRPC instead of etcd's own.
     if status.code() == Grpc::ResourceExhausted && status.message().contains("received message larger than max") {
         return Error::REQUEST_TOO_LARGE;
     }
