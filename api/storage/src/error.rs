@@ -57,6 +57,9 @@ pub enum StorageError {
         /// The oldest revision that can still be watched, or else the current one of the cache.
         oldest: i64,
     },
+    /// A streaming list of the current state, from a store without reliable progress marks.
+    #[error("streaming lists need etcd 3.4.31, 3.5.13 or newer")]
+    NoStreamingLists,
     /// The watch cache is being filled.
     #[error("storage is (re)initializing")]
     Initializing,
@@ -91,7 +94,9 @@ pub enum StorageError {
 impl StorageError {
     /// True if a write that failed with this error may still have taken effect.
     pub fn outcome_unknown(&self) -> bool {
-        matches!(self, Self::Store(error) if error.outcome_unknown())
+        // Unlike the built-in store, etcd applies the write that exceeds its quota, and can stop after it has proposed a write.
+        let of_etcd = [store_client::Error::NO_SPACE, store_client::Error::STOPPED];
+        matches!(self, Self::Store(error) if error.outcome_unknown() || of_etcd.contains(error))
     }
 
     /// True if a read has failed because of the state of the store, not because of the request or a stored object.
@@ -139,7 +144,9 @@ impl StorageError {
             // Only the error of a list names the object, as in kube-apiserver.
             Self::Unreadable { source, .. } if !name.is_empty() => decryption_status(source),
             Self::Unreadable { .. } => decryption_status(self),
-            Self::Corrupt { .. } | Self::Envelope(_) | Self::Undecodable { .. } => Status::internal_error(self),
+            Self::NoStreamingLists | Self::Corrupt { .. } | Self::Envelope(_) | Self::Undecodable { .. } => {
+                Status::internal_error(self)
+            }
         }
     }
 }
@@ -217,5 +224,13 @@ mod tests {
     fn the_error_for_an_expired_continue_token_contains_a_new_token() {
         let status = StorageError::ContinueExpired { inconsistent: "next".into() }.status(PODS, "");
         assert_eq!((status.code, status.metadata.continue_token.as_str()), (410, "next"));
+    }
+
+    #[test]
+    fn a_full_or_stopping_etcd_may_have_applied_a_write() {
+        use store_client::Error;
+        for (error, is_unknown) in [(Error::NO_SPACE, true), (Error::STOPPED, true), (Error::NO_LEADER, false)] {
+            assert_eq!(StorageError::Store(error).outcome_unknown(), is_unknown);
+        }
     }
 }

@@ -3,13 +3,13 @@
 //! etcd before 3.4.31 and 3.5.13 may respond to a progress request with a revision whose events it has not yet delivered
 //! (etcd#15220), and relying on it loses events. kube-apiserver also checks the etcd version.
 
+use parking_lot::Mutex;
 use store_client::Store;
 use store_types::etcdserverpb::StatusRequest;
-use tokio::sync::OnceCell;
 
-/// Result of the check, kept after the first successful status request.
+/// Result of the latest successful check.
 #[derive(Default)]
-pub(crate) struct Progress(OnceCell<bool>);
+pub(crate) struct Progress(Mutex<Option<bool>>);
 
 impl Progress {
     /// True if progress requests can be used. False also if the store rejects status requests.
@@ -17,11 +17,24 @@ impl Progress {
     /// # Errors
     /// The store is unavailable. `false` would be wrong then: a watch on the store keeps the result for as long as it runs.
     pub(crate) async fn is_trusted(&self, store: &dyn Store) -> store_client::Result<bool> {
-        let ask = async || Ok::<_, store_client::Error>(trusted(&store.status(StatusRequest {}).await?.version));
-        match self.0.get_or_try_init(ask).await {
-            Ok(is_trusted) => Ok(*is_trusted),
+        let known = *self.0.lock();
+        match known {
+            Some(is_trusted) => Ok(is_trusted),
+            None => self.check(store).await,
+        }
+    }
+
+    /// As [`Self::is_trusted`], but checks a remote store again: after a failover, the member can have another version.
+    /// Call it after the watch has opened, so that a failover between the two ends the watch.
+    pub(crate) async fn is_trusted_for_new_watch(&self, store: &dyn Store) -> store_client::Result<bool> {
+        if store.is_remote() { self.check(store).await } else { self.is_trusted(store).await }
+    }
+
+    async fn check(&self, store: &dyn Store) -> store_client::Result<bool> {
+        match store.status(StatusRequest {}).await {
+            Ok(status) => Ok(*self.0.lock().insert(trusted(&status.version))),
             Err(error) if error.retryable() => Err(error),
-            Err(_) => Ok(false),
+            Err(_) => Ok(self.0.lock().unwrap_or(false)),
         }
     }
 }

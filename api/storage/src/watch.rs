@@ -382,9 +382,14 @@ impl Source {
             return self.begin_uncached(options, with_state).await;
         };
         cache.wait_ready().await?;
+        let ends_with_bookmark = options.bookmarks && options.send_initial_events == Some(true);
         let at_least = match options.start {
-            // Without reliable progress marks a fresh state cannot be awaited. Use the cached one, as kube-apiserver does.
-            WatchStart::Unset if !self.hub.progress.is_trusted(&*self.hub.store).await? => 0,
+            // Without reliable progress marks a fresh state cannot be awaited. As in kube-apiserver, a streaming list fails, so that
+            // its client sends a LIST. Other watches begin with the cached state.
+            WatchStart::Unset if !self.hub.progress.is_trusted(&*self.hub.store).await? => match ends_with_bookmark {
+                true => return Err(StorageError::NoStreamingLists),
+                false => 0,
+            },
             WatchStart::Unset => self.hub.confirmer.current_revision().await?,
             WatchStart::From(revision) if with_state => {
                 cache.wait_for_requested(revision, &self.hub).await?;
@@ -403,7 +408,6 @@ impl Source {
                 }
             }
             if let Some((snapshot, revision, subscription)) = cache.snapshot_and_subscribe(&self.scope.topic) {
-                let ends_with_bookmark = options.bookmarks && options.send_initial_events == Some(true);
                 let initial = Initial::of_snapshot(snapshot, revision, subscription, &self.scope, ends_with_bookmark);
                 return Ok((State::Initial(Box::new(initial)), 0));
             }

@@ -93,11 +93,10 @@ async fn fill(cache: &Cache, store: &Arc<dyn Store>) -> Result<(), StorageError>
 }
 
 async fn follow(cache: &Cache, store: &dyn Store, progress: &Progress) -> Result<End, StorageError> {
-    let trusted = progress.is_trusted(store).await?;
     let range = KeyRange::prefix(cache.resource.prefix());
     let start = cache.inner.lock().revision + 1;
     let mut handle = store.watch(store_ops::watch_request(range, start, false)).await?;
-    if trusted {
+    if progress.is_trusted_for_new_watch(store).await? {
         cache.set_progress_requester(handle.progress_requester());
     }
     let mut ticked = Instant::now();

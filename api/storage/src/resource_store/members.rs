@@ -8,6 +8,10 @@ use crate::error::StorageError;
 use crate::store_ops::bounds;
 use crate::stored::Stored;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for events that are on their way. Without progress marks, a cache never reaches the revision of a write to another resource.
+const WAIT_WITHOUT_PROGRESS: Duration = Duration::from_millis(100);
 
 /// The cached objects with one value of an indexed field.
 pub struct Members {
@@ -64,13 +68,18 @@ impl ResourceStore {
     }
 
     /// Waits until the cache includes every write acknowledged before the call. Concurrent calls share their requests to the
-    /// store.
+    /// store. With an etcd that has no reliable progress marks, it succeeds after a short wait even if the cache may be behind.
     ///
     /// # Errors
     /// Fails if the store does not respond, or if the cache does not catch up within 3 s.
     pub async fn catch_up(&self) -> Result<(), StorageError> {
         let Some(cache) = self.cache() else { return Ok(()) };
         cache.wait_ready().await?;
-        cache.wait_for(self.hub.confirmer.current_revision().await?).await
+        let caught_up = cache.wait_for(self.hub.confirmer.current_revision().await?);
+        if self.hub.progress.is_trusted(&*self.hub.store).await? {
+            caught_up.await
+        } else {
+            tokio::time::timeout(WAIT_WITHOUT_PROGRESS, caught_up).await.unwrap_or(Ok(()))
+        }
     }
 }

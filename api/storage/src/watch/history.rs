@@ -89,8 +89,8 @@ impl History {
         range: KeyRange,
         revision: i64,
     ) -> store_client::Result<Self> {
-        let marks = progress.is_trusted(store).await?;
         let handle = store.watch(watch_request(range, revision.saturating_add(1), true)).await?;
+        let marks = progress.is_trusted_for_new_watch(store).await?;
         let history = Self { handle, marks, is_shared: false, turn_bytes: 0, waiting: None };
         // The progress mark arrives after the history and shows that the watch has caught up.
         history.request_progress();

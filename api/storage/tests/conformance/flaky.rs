@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use store_client::{Error, MemoryStore, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
@@ -16,6 +17,7 @@ pub(crate) struct Flaky {
     is_slow: AtomicBool,
     is_paused: AtomicBool,
     fails_next_status: AtomicBool,
+    etcd_version: Mutex<Option<&'static str>>,
 }
 
 impl Default for Flaky {
@@ -28,6 +30,7 @@ impl Default for Flaky {
             is_paused: AtomicBool::new(false),
             is_slow: AtomicBool::new(false),
             fails_next_status: AtomicBool::new(false),
+            etcd_version: Mutex::default(),
         }
     }
 }
@@ -50,6 +53,12 @@ impl Flaky {
 
     fn check_serving(&self) -> Result<()> {
         if self.is_paused.load(Ordering::SeqCst) { Err(Error::UNHEALTHY) } else { Ok(()) }
+    }
+
+    /// Ends the watches, and appears as a remote etcd of this version from now on.
+    pub(crate) fn fail_over_to_etcd(&self, version: &'static str) {
+        *self.etcd_version.lock() = Some(version);
+        self.cut_watches();
     }
 
     pub(crate) fn fail_next_status(&self) {
@@ -130,6 +139,11 @@ impl Store for Flaky {
         if self.fails_next_status.swap(false, Ordering::SeqCst) {
             return Err(Error::TIMEOUT);
         }
-        self.inner.status(request).await
+        let status = self.inner.status(request).await?;
+        let version = self.etcd_version.lock().map_or(status.version, str::to_owned);
+        Ok(pb::StatusResponse { version, ..status })
+    }
+    fn is_remote(&self) -> bool {
+        self.etcd_version.lock().is_some()
     }
 }

@@ -47,12 +47,50 @@ async fn a_cache_requests_progress_although_its_first_status_request_has_failed(
     fixture.flaky.fail_next_status();
     let created = fixture.create("a").await.resource_version();
     fixture.list(ListOptions { revision: ListRevision::Any, ..Default::default() }).await.unwrap();
-    // Only a progress mark takes the cache to the revision of this write.
+    write_other_resource(&fixture).await;
+    let mut watch = fixture.watch(WatchStart::Unset).await;
+    assert_eq!(next_text(&mut watch).await, format!("ADDED a@{created}"));
+}
+
+/// Only a progress mark takes the cache of pods to the revision of this write.
+async fn write_other_resource(fixture: &Fixture) {
     let key = bytes::Bytes::from_static(b"/registry/secrets/default/other");
     let put = store_types::etcdserverpb::PutRequest { key, ..Default::default() };
     store_client::Store::put(&*fixture.flaky, put).await.unwrap();
-    let mut watch = fixture.watch(WatchStart::Unset).await;
-    assert_eq!(next_text(&mut watch).await, format!("ADDED a@{created}"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_etcd_serves_no_streaming_list_of_the_current_state() {
+    let fixture = Fixture::cached();
+    fixture.flaky.fail_over_to_etcd("3.4.23");
+    let streaming =
+        |start| WatchOptions { start, bookmarks: true, send_initial_events: Some(true), ..Default::default() };
+    assert!(fixture.pods.watch(streaming(WatchStart::Unset)).await.is_err());
+    assert!(fixture.pods.watch(streaming(WatchStart::Any)).await.is_ok());
+    assert!(fixture.pods.watch(WatchOptions { bookmarks: false, ..streaming(WatchStart::Unset) }).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn catching_up_does_not_fail_with_an_old_etcd() {
+    let fixture = Fixture::cached();
+    fixture.flaky.fail_over_to_etcd("3.4.23");
+    fixture.pods.catch_up().await.unwrap();
+    write_other_resource(&fixture).await;
+    assert_eq!(fixture.pods.catch_up().await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_is_not_requested_after_a_failover_to_an_old_etcd() {
+    let fixture = Fixture::cached();
+    let cached = || fixture.list(ListOptions { revision: ListRevision::Any, ..Default::default() });
+    for (version, is_requested) in [("3.5.13", true), ("3.5.12", false), ("3.6.0", true)] {
+        fixture.flaky.fail_over_to_etcd(version);
+        fixture.pods.catch_up().await.unwrap();
+        let before = cached().await.unwrap().revision;
+        write_other_resource(&fixture).await;
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        assert_eq!(cached().await.unwrap().revision > before, is_requested, "{version}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
