@@ -3,6 +3,9 @@
 /// Result of a store operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// Begins the message of [`Error::not_connected`].
+const NOT_CONNECTED: &str = "failed to connect to the store: ";
+
 /// gRPC status codes that the etcd v3 API uses, with their gRPC numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
@@ -113,12 +116,25 @@ impl Error {
         Self { code, message: message.into() }
     }
 
+    /// The error of a request that was not sent, because no connection could be opened.
+    pub fn not_connected(cause: &str) -> Self {
+        Self::new(Code::Unavailable, format!("{NOT_CONNECTED}{cause}"))
+    }
+
+    /// True for [`Self::not_connected`].
+    pub fn is_unsent(&self) -> bool {
+        self.message.starts_with(NOT_CONNECTED)
+    }
+
     /// True if a write that returned this error may have been applied.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self.code, Code::Unknown | Code::DeadlineExceeded | Code::Canceled | Code::Internal)
             || *self == Self::LEADER_CHANGED
             || *self == Self::TIMEOUT
-            || (self.code == Code::Unavailable && *self != Self::NO_LEADER && *self != Self::STOPPED)
+            || (self.code == Code::Unavailable
+                && *self != Self::NO_LEADER
+                && *self != Self::STOPPED
+                && !self.is_unsent())
     }
 
     /// True if the same request may succeed later or on another member.

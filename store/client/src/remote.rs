@@ -223,6 +223,10 @@ fn error(status: &Status) -> Error {
     if status.code() == Grpc::ResourceExhausted && status.message().contains("received message larger than max") {
         return Error::REQUEST_TOO_LARGE;
     }
+    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    if causes.any(|cause| cause.is::<tonic::ConnectError>()) {
+        return Error::not_connected(status.message());
+    }
     // The connection broke. Use one code for all causes, because the request may have been applied.
     if std::error::Error::source(status).is_some() {
         return Error::new(Code::Unavailable, status.message().to_owned());

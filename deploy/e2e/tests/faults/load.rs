@@ -16,8 +16,6 @@ pub(crate) const COUNTER: &str = "faults/counter";
 /// that a shorter time would hide commands that are wrongly repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE_BETWEEN_TURNS: Duration = Duration::from_millis(2);
-/// Message of an error that came before the request was sent.
-const NOT_CONNECTED: &str = "tcp connect error";
 /// A member that is down refuses connections at once.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 const VALUE_BYTES: usize = 200;
@@ -119,7 +117,6 @@ impl Client {
                 progress.acknowledged[self.member].fetch_add(1, Ordering::Relaxed);
                 return Ok(Promise::Done(header.context("a response without a header")?.revision));
             }
-            Ok(Err(error)) if error.message == NOT_CONNECTED => Promise::NotDone,
             Ok(Err(error)) if error.outcome_unknown() => Promise::Unknown,
             Ok(Err(error)) if error.retryable() => Promise::NotDone,
             Ok(Err(error)) => return Err(error).context("a write was rejected"),

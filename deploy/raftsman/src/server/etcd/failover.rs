@@ -1,6 +1,6 @@
 //! Sends all requests to one member of etcd, and changes to another one when it fails or loses its quorum.
 //!
-//! No request is repeated, because a write that has failed may have taken effect.
+//! Meanwhile it retries reads, and requests that were not sent. Other writes fail, because they may have taken effect.
 
 use super::cluster_key;
 use crate::config::EtcdSettings;
@@ -9,7 +9,7 @@ use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use std::time::Duration;
 use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
-use store_client::{Error, Result, Store, WatchHandle};
+use store_client::{Code, Error, Result, Store, WatchHandle};
 use store_types::etcdserverpb as pb;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -18,6 +18,9 @@ use tokio_util::sync::CancellationToken;
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than an election with etcd's default settings.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after the start of a request in which it is retried. It is enough to notice a hanging member and to choose another one.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(7);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Prefixes of the keys of the Leases of leaders and nodes.
 const LEASE_PREFIXES: [&str; 2] =
     ["/registry/leases.coordination.k8s.io/kube-system/", "/registry/leases.coordination.k8s.io/kube-node-lease/"];
@@ -94,11 +97,35 @@ impl Failover {
         read.await.unwrap_or(Err(Error::TIMEOUT))
     }
 
+    /// Sends a request to the member in use, and again after each error that `may_retry` accepts.
+    /// There are no retries once all members have failed for longer than an election.
+    async fn send<'a, T: Send, F: Future<Output = Result<T>>>(
+        &'a self,
+        is_urgent: bool,
+        may_retry: fn(&Error) -> bool,
+        request: impl Fn(&'a RemoteStore) -> F,
+    ) -> Result<T> {
+        let deadline = Instant::now() + RETRY_TIME_MAX;
+        loop {
+            let (member, replaced) = self.current(is_urgent);
+            let outcome = replaced.run_until_cancelled(request(member)).await.unwrap_or(Err(Error::TIMEOUT));
+            match outcome {
+                Err(error) if may_retry(&error) && Instant::now() < deadline && !self.has_lost_leader() => {}
+                outcome => return outcome,
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
     fn current(&self, is_urgent: bool) -> (&RemoteStore, CancellationToken) {
         let (index, replaced) = self.current.lock().clone();
         let member = &self.members[index];
         (if is_urgent { &member.urgent } else { &member.general }, replaced)
     }
+}
+
+fn is_unavailable(error: &Error) -> bool {
+    error.code == Code::Unavailable
 }
 
 fn is_lease(key: &[u8]) -> bool {
@@ -114,12 +141,11 @@ fn writes_lease(request: &pb::TxnRequest) -> bool {
 }
 
 macro_rules! forward {
-    ($($method:ident($request:ident) -> $response:ident $(, urgent if $is_urgent:ident)?;)*) => {
+    ($($method:ident($request:ident) -> $response:ident, retry if $may_retry:path $(, urgent if $is_urgent:ident)?;)*) => {
         #[async_trait::async_trait]
         impl Store for Failover {
             $(async fn $method(&self, request: pb::$request) -> Result<pb::$response> {
-                let (member, replaced) = self.current(false $(|| $is_urgent(&request))?);
-                replaced.run_until_cancelled(member.$method(request)).await.unwrap_or(Err(Error::TIMEOUT))
+                self.send(false $(|| $is_urgent(&request))?, $may_retry, |member| member.$method(request.clone())).await
             })*
 
             async fn watch(&self, request: pb::WatchCreateRequest) -> Result<WatchHandle> {
@@ -141,18 +167,18 @@ macro_rules! forward {
 }
 
 forward! {
-    range(RangeRequest) -> RangeResponse, urgent if reads_lease;
-    put(PutRequest) -> PutResponse;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-    txn(TxnRequest) -> TxnResponse, urgent if writes_lease;
-    compact(CompactionRequest) -> CompactionResponse;
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse;
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse;
-    lease_keep_alive(LeaseKeepAliveRequest) -> LeaseKeepAliveResponse;
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
-    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
-    member_list(MemberListRequest) -> MemberListResponse;
-    status(StatusRequest) -> StatusResponse;
+    range(RangeRequest) -> RangeResponse, retry if is_unavailable, urgent if reads_lease;
+    put(PutRequest) -> PutResponse, retry if Error::is_unsent;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, retry if Error::is_unsent;
+    txn(TxnRequest) -> TxnResponse, retry if Error::is_unsent, urgent if writes_lease;
+    compact(CompactionRequest) -> CompactionResponse, retry if Error::is_unsent;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, retry if Error::is_unsent;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, retry if Error::is_unsent;
+    lease_keep_alive(LeaseKeepAliveRequest) -> LeaseKeepAliveResponse, retry if Error::is_unsent;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, retry if is_unavailable;
+    lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse, retry if is_unavailable;
+    member_list(MemberListRequest) -> MemberListResponse, retry if is_unavailable;
+    status(StatusRequest) -> StatusResponse, retry if is_unavailable;
 }
 
 #[cfg(test)]
@@ -211,12 +237,51 @@ mod tests {
         assert!(read.expect("the handshake has a time limit").is_err());
     }
 
+    async fn start_member(data_dir: &std::path::Path, supervisor: &daemon::Supervisor) -> store::Member {
+        let listen_client_urls = vec!["http://127.0.0.1:0".to_owned()];
+        let config = store::Config { listen_client_urls, ..store::Config::single(data_dir) };
+        store::start(config, supervisor).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn requests_wait_for_the_next_member_unless_a_write_may_have_been_sent() {
+        use tokio::io::AsyncReadExt;
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let member = start_member(folder.path(), &supervisor).await;
+        let stopped = tokio::net::TcpSocket::new_v4().unwrap();
+        stopped.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let crashing = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Closes each connection as soon as it has received a request.
+        let crash = async || loop {
+            let (mut connection, mut input) = (crashing.accept().await.unwrap().0, Vec::new());
+            while !input.ends_with(b"/raftsman/cluster") {
+                let Ok(byte) = connection.read_u8().await else { break };
+                input.push(byte);
+            }
+        };
+        for (first, is_write, succeeds) in [
+            (stopped.local_addr(), false, true),
+            (stopped.local_addr(), true, true),
+            (crashing.local_addr(), false, true),
+            (crashing.local_addr(), true, false),
+        ] {
+            let urls = [first.unwrap(), member.client_addresses()[0]].map(|address| format!("http://{address}"));
+            let store = Failover::new(&urls, None, &Handle::current()).unwrap();
+            let put = pb::PutRequest { key: cluster_key().key, ..Default::default() };
+            let request =
+                async { if is_write { store.put(put).await.err() } else { store.range(cluster_key()).await.err() } };
+            tokio::select! {
+                error = request => assert_eq!(error.is_none(), succeeds, "write: {is_write}, {error:?}"),
+                ((), ()) = futures::future::join(store.follow(), crash()) => unreachable!("both run forever"),
+            }
+        }
+        member.shut_down().await;
+    }
+
     #[tokio::test]
     async fn the_leader_counts_as_lost_while_no_member_serves_reads() {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
-        let listen_client_urls = vec!["http://127.0.0.1:0".to_owned()];
-        let config = store::Config { listen_client_urls, ..store::Config::single(folder.path()) };
-        let member = store::start(config, &supervisor).await.unwrap();
+        let member = start_member(folder.path(), &supervisor).await;
         // Reads get no response until this proxy forwards them.
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let urls = [format!("http://{}", proxy.local_addr().unwrap())];
