@@ -28,12 +28,14 @@ const RETENTION_SAMPLES: u32 = 10;
 /// Shortest time between two samples.
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Flushes the state when the log has grown enough, and purges the log that the flush covers.
+/// Flushes the state when the log has grown enough, and purges the log that the flush covers. Also writes the committed index
+/// of an idle member.
 pub(crate) async fn flush(replica: Arc<Replica>, log_bytes: u64, stop: CancellationToken) -> Result<(), Infallible> {
     let mut ticks = interval(FLUSH_CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut flushed_bytes, mut flushed_at) = (replica.log().appended_bytes(), Instant::now());
     let mut failed_at: Option<Instant> = None;
+    let mut previous_bytes = flushed_bytes;
     loop {
         tokio::select! {
             biased;
@@ -49,6 +51,11 @@ pub(crate) async fn flush(replica: Arc<Replica>, log_bytes: u64, stop: Cancellat
             return Ok(());
         }
         let (bytes, now) = (replica.log().appended_bytes(), Instant::now());
+        let is_idle = std::mem::replace(&mut previous_bytes, bytes) == bytes;
+        // The only voter needs no record: all entries in its log are committed.
+        if is_idle && !replica.leadership().is_alone_and_ready() {
+            replica.log().write_committed();
+        }
         let due = bytes - flushed_bytes >= log_bytes
             || (bytes > flushed_bytes && flushed_at.elapsed() >= FLUSH_INTERVAL)
             || has_unflushed(&replica, log_bytes.saturating_mul(DISK_BYTES_FACTOR));

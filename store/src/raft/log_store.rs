@@ -2,7 +2,8 @@
 //!
 //! An adapter between openraft's log storage and `store_wal`. Entries are readable when `append` returns, from a tail in
 //! memory that keeps them decoded; durability is reported from the log's writer thread, in order. Votes share the
-//! queue. The committed index is only a hint for recovery, so it has no sync of its own: it is written with the next append.
+//! queue. The committed index is only a hint for recovery, so no write waits for it: it is written with the next append, or by
+//! the periodic maintenance.
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -155,6 +156,15 @@ impl LogStore {
         self.shared.state.lock().tail.release_applied(index);
     }
 
+    /// Queues the committed index if it has changed. After a crash, a backup of the stopped member ends at that index.
+    pub(crate) fn write_committed(&self) {
+        let record = self.shared.state.lock().take_committed_record();
+        if let Some(record) = record {
+            // If the disk has failed, the next append reports it.
+            self.queue(vec![record], |_| {});
+        }
+    }
+
     /// The appends that are not durable yet.
     pub(super) fn writes(&self) -> Operations {
         self.shared.writes.clone()
@@ -196,6 +206,13 @@ impl LogStore {
             let _ = done.send(result);
         });
         durable.await.map_err(|_| io::Error::other("the log is closed"))?
+    }
+}
+
+impl State {
+    /// The record of the committed index, unless it is written already.
+    fn take_committed_record(&mut self) -> Option<Record> {
+        self.committed.filter(|_| std::mem::take(&mut self.committed_dirty)).map(committed_record)
     }
 }
 
@@ -368,11 +385,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut records = Vec::with_capacity(entries.size_hint().0 + 1);
         {
             let mut state = self.shared.state.lock();
-            if std::mem::take(&mut state.committed_dirty)
-                && let Some(committed) = state.committed
-            {
-                records.push(committed_record(committed));
-            }
+            records.extend(state.take_committed_record());
             let mut bytes = 0;
             for entry in entries {
                 records.push(record_of(&entry));

@@ -185,6 +185,21 @@ async fn a_backup_of_a_stopped_member_has_the_writes_that_only_its_log_has() {
     start_single(&folder.path().join("crashed")).await.shut_down().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_after_the_crash_of_an_idle_cluster_has_its_last_write() {
+    let cluster = Cluster::start(|_| {}).await;
+    let written = put_at(&cluster.client(cluster.leader().await), "last", "1").await;
+    for index in 0..3 {
+        eventually("the files of the member show the write as committed", || async {
+            let crashed = tempfile::tempdir().unwrap();
+            copy_files(cluster.directory(index), crashed.path());
+            let (_, saved) = save_stopped(crashed.path(), Vec::new(), |_| Ok(std::io::sink())).await.ok()?;
+            (saved.manifest.revision == written).then_some(())
+        })
+        .await;
+    }
+}
+
 // proves: ST-26
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_over_etcds_wire_ends_with_its_hash_and_can_be_restored() {
