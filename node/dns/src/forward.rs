@@ -4,19 +4,24 @@ use crate::transport::{Transport, read_message, write_message};
 use crate::zone::prefix_in;
 use crate::{Informers, Options};
 use k8s_openapi::api::core::v1::ConfigMap;
-use node_sockets::any_address_for;
+use node_sockets::{any_address_for, reset_on_close};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
 
 const PORT: u16 = 53;
 /// Time for one server. Clients usually wait for 5 s.
 const RESPONSE_MAX: Duration = Duration::from_secs(2);
+/// A query for the name servers of the root, with which CoreDNS also checks its servers. Any response counts.
+const PROBE: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\0\0\x02\0\x01";
+/// A server gets the probe if a query takes longer than this.
+const PROBE_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of servers that get one query.
 const ATTEMPTS_MAX: usize = 3;
 /// Longest response over UDP. A longer one is passed on as truncated.
@@ -24,16 +29,15 @@ const DATAGRAM_BYTES_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct Forwarder {
-    of_machine: RwLock<Arc<Servers>>,
+    of_machine: RwLock<Arc<[Server]>>,
     /// The servers of the ConfigMap by domain. The empty domain is for all other names.
-    configured: RwLock<BTreeMap<String, Arc<Servers>>>,
+    configured: RwLock<BTreeMap<String, Arc<[Server]>>>,
 }
 
-#[derive(Default)]
-struct Servers {
-    addresses: Vec<SocketAddr>,
-    /// Position of the server that responded last, so that a dead one does not delay every query.
-    preferred: AtomicUsize,
+struct Server {
+    address: SocketAddr,
+    /// True after it has responded neither to a query nor to a probe. It is then asked last, so that it does not delay every query.
+    is_down: AtomicBool,
 }
 
 impl Forwarder {
@@ -52,34 +56,78 @@ impl Forwarder {
         let text = tokio::fs::read_to_string(&options.resolv_conf).await.unwrap_or_default();
         let servers = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
         let addresses: Vec<_> = servers.filter_map(parse_server).filter(|server| *server != options.listen).collect();
-        if self.of_machine.read().addresses != addresses {
-            *self.of_machine.write() = Arc::new(Servers { addresses, ..Servers::default() });
+        if self.of_machine.read().iter().map(|server| &server.address).ne(&addresses) {
+            *self.of_machine.write() = addresses.into_iter().map(Server::new).collect();
         }
     }
 
     /// Returns the response of the first server that sends one.
     pub(crate) async fn forward(&self, name: &str, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let servers = self.servers(name);
-        let (first, count) = (servers.preferred.load(Ordering::Relaxed), servers.addresses.len());
-        for attempt in 0..count.min(ATTEMPTS_MAX) {
-            let position = (first + attempt) % count;
-            let server = servers.addresses[position];
-            match tokio::time::timeout(RESPONSE_MAX, exchange(server, query, transport)).await {
-                Ok(Ok(response)) => {
-                    servers.preferred.store(position, Ordering::Relaxed);
-                    return Some(response);
-                }
-                error => tracing::debug!(%server, ?error, "failed to forward a DNS query"),
+        let (down, up): (Vec<_>, Vec<_>) = servers.iter().partition(|server| server.is_down.load(Ordering::Relaxed));
+        for server in up.into_iter().chain(down).take(ATTEMPTS_MAX) {
+            let outcome = match servers.len() {
+                1 => server.ask(query, transport).await,
+                // Boxed, because queries for cluster names also allocate this future.
+                _ => Box::pin(server.ask_with_probe(query, transport)).await,
+            };
+            match outcome {
+                Ok(response) => return Some(response),
+                Err(error) => tracing::debug!(server = %server.address, %error, "failed to forward a DNS query"),
             }
         }
         None
     }
 
-    fn servers(&self, name: &str) -> Arc<Servers> {
+    /// Probes the servers that are down. Those that respond get their position back.
+    pub(crate) async fn probe_down_servers(&self) {
+        let mut lists: Vec<_> = self.configured.read().values().cloned().collect();
+        lists.push(Arc::clone(&self.of_machine.read()));
+        for servers in lists {
+            for server in servers.iter() {
+                if server.is_down.load(Ordering::Relaxed) {
+                    drop(server.ask(PROBE, Transport::Udp).await);
+                }
+            }
+        }
+    }
+
+    fn servers(&self, name: &str) -> Arc<[Server]> {
         let configured = self.configured.read();
         let matching = configured.iter().filter(|(domain, _)| domain.is_empty() || prefix_in(name, domain).is_some());
         let closest = matching.max_by_key(|(domain, _)| domain.len());
         closest.map_or_else(|| Arc::clone(&self.of_machine.read()), |(_, servers)| Arc::clone(servers))
+    }
+}
+
+impl Server {
+    fn new(address: SocketAddr) -> Self {
+        Self { address, is_down: AtomicBool::new(false) }
+    }
+
+    async fn ask(&self, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+        let response = timeout(RESPONSE_MAX, exchange(self.address, query, transport)).await??;
+        self.is_down.store(false, Ordering::Relaxed);
+        Ok(response)
+    }
+
+    /// As [`Self::ask`], but marks the server as down if a probe fails too. Without the probe, a pod could move all others to the next
+    /// server with a name that is slow to resolve.
+    async fn ask_with_probe(&self, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
+        let mut is_alive = false;
+        let probe = async {
+            sleep(PROBE_DELAY).await;
+            is_alive = self.ask(PROBE, Transport::Udp).await.is_ok();
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            outcome = self.ask(query, transport) => outcome,
+            never = probe => never,
+        };
+        if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
+            self.is_down.store(!is_alive, Ordering::Relaxed);
+        }
+        outcome
     }
 }
 
@@ -88,6 +136,8 @@ async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io:
     daemon::descriptors::check_available()?;
     if transport == Transport::Tcp {
         let mut stream = TcpStream::connect(server).await?;
+        // A normal close would keep the port in TIME_WAIT for a minute, so a pod could use up all ports of the machine.
+        reset_on_close(&stream)?;
         write_message(&mut stream, query).await?;
         return read_message(&mut stream, u16::MAX.into()).await;
     }
@@ -106,7 +156,7 @@ async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io:
     }
 }
 
-fn parse_settings(settings: &ConfigMap) -> Result<BTreeMap<String, Arc<Servers>>, String> {
+fn parse_settings(settings: &ConfigMap) -> Result<BTreeMap<String, Arc<[Server]>>, String> {
     let text = |key: &str| settings.data.as_ref()?.get(key).map(String::as_str);
     let mut domains: BTreeMap<String, Vec<String>> =
         serde_json::from_str(text("stubDomains").unwrap_or("{}")).map_err(|error| format!("stubDomains: {error}"))?;
@@ -114,8 +164,8 @@ fn parse_settings(settings: &ConfigMap) -> Result<BTreeMap<String, Arc<Servers>>
     domains.insert(String::new(), upstream.map_err(|error| format!("upstreamNameservers: {error}"))?);
     let parse = |(domain, servers): (&String, &Vec<String>)| {
         let addresses = servers.iter().map(|text| parse_server(text).ok_or_else(|| format!("{text:?} is no address")));
-        let servers = Servers { addresses: addresses.collect::<Result<_, String>>()?, ..Servers::default() };
-        Ok((domain.trim_matches('.').to_ascii_lowercase(), Arc::new(servers)))
+        let servers = addresses.map(|address| address.map(Server::new)).collect::<Result<_, String>>()?;
+        Ok((domain.trim_matches('.').to_ascii_lowercase(), servers))
     };
     domains.iter().filter(|(_, servers)| !servers.is_empty()).map(parse).collect()
 }

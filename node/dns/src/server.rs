@@ -8,13 +8,14 @@ use crate::turns::Queue;
 use crate::zone::Zone;
 use crate::{Informers, Options};
 use daemon::Supervisor;
-use node_sockets::{ERROR_PAUSE, Quota, accept, spawn};
+use node_sockets::{ERROR_PAUSE, Quota, accept, reset_on_close, spawn};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
@@ -30,6 +31,9 @@ const READS_MAX: usize = 256;
 const BUSY_MAX: Duration = Duration::from_millis(5);
 /// Time for the next query of a TCP connection and its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(15);
+/// Time for a client to accept the last responses of a TCP connection, and the interval at which that is checked.
+const CLOSE_MAX: Duration = Duration::from_secs(5);
+const CLOSE_POLL: Duration = Duration::from_millis(50);
 /// The machine's name servers change when it joins another network.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,6 +52,7 @@ pub async fn start(informers: Informers, options: Options, supervisor: &Supervis
         loop {
             sleep(RELOAD_INTERVAL).await;
             forwarder.reload(&options).await;
+            forwarder.probe_down_servers().await;
         }
     });
     Ok(())
@@ -109,14 +114,25 @@ async fn serve_batch(
 async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, supervisor: Supervisor) {
     let quota = Quota::new(QUERIES_MAX, QUERIES_PER_CLIENT_MAX);
     loop {
-        let (mut stream, slot) = accept(&listener, &quota).await;
+        let (stream, slot) = accept(&listener, &quota).await;
         let (resolver, client) = (Arc::clone(&resolver), slot.client());
         let queue = resolver.turns.lock().queue_of(client);
-        let work = async move {
-            while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, &resolver, client, &queue)).await {}
-        };
+        let work = async move { drop(serve_connection(stream, &resolver, client, &queue).await) };
         spawn(&supervisor, "DNS connection", slot.hold(work));
     }
+}
+
+/// Leaves no unsent responses in the kernel when it ends or is dropped, because no quota would count them.
+async fn serve_connection(mut stream: TcpStream, resolver: &Resolver, client: IpAddr, queue: &Queue) -> io::Result<()> {
+    reset_on_close(&stream)?;
+    while let Ok(Ok(())) = timeout(EXCHANGE_MAX, exchange(&mut stream, resolver, client, queue)).await {}
+    stream.shutdown().await?;
+    let began = Instant::now();
+    // The socket loses its peer when both sides have closed it and all data is acknowledged.
+    while stream.peer_addr().is_ok() && began.elapsed() < CLOSE_MAX {
+        sleep(CLOSE_POLL).await;
+    }
+    Ok(())
 }
 
 async fn exchange(stream: &mut TcpStream, resolver: &Resolver, client: IpAddr, queue: &Queue) -> io::Result<()> {

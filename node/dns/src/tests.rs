@@ -1,3 +1,5 @@
+mod connections;
+
 use crate::forward::Forwarder;
 use crate::resolver::Resolver;
 use crate::transport::Transport::{self, Tcp, Udp};
