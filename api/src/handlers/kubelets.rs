@@ -145,7 +145,7 @@ impl Kubelets {
     /// A message that names the invalid PEM.
     pub fn new(client: &KubeletClient) -> Result<Self, String> {
         let certificates = |pem: &[u8], what: &str| -> Result<Vec<CertificateDer<'static>>, String> {
-            rustls_pemfile::certs(&mut &*pem).collect::<Result<_, _>>().map_err(|error| format!("{what}: {error}"))
+            daemon::certificates::from_pem(pem).map_err(|error| format!("{what}: {error}"))
         };
         let roots = Roots::new(&certificates(&client.ca_pem, "CA of the agents")?)
             .map_err(|error| format!("CA of the agents: {error}"))?;

@@ -7,7 +7,6 @@ use daemon::certificates::check_lengths;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
@@ -44,9 +43,8 @@ pub enum TlsError {
 /// # Errors
 /// The file contains no certificate, or an invalid one.
 pub fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let chain = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| TlsError::Pem { what, reason: error.to_string() })?;
+    let chain =
+        daemon::certificates::from_pem(pem).map_err(|error| TlsError::Pem { what, reason: error.to_string() })?;
     if chain.is_empty() {
         return Err(TlsError::Pem { what, reason: "no certificate found".to_owned() });
     }
@@ -166,5 +164,14 @@ mod tests {
         assert!(verifier.verify_client_cert(&leaf, &vec![leaf.clone(); 200], UnixTime::now()).is_ok());
         let empty = vec![CertificateDer::from(Vec::<u8>::new()); 20_000];
         assert!(verifier.verify_client_cert(&leaf, &empty, UnixTime::now()).is_err());
+    }
+
+    #[test]
+    fn the_error_for_a_certificate_file_does_not_quote_a_key_in_it() {
+        let error = |key| {
+            let file = format!("-----BEGIN PRIVATE KEY----- {key} -----END PRIVATE KEY-----\n");
+            certificates(file.as_bytes(), "the file").unwrap_err().to_string()
+        };
+        assert_eq!(error("one"), error("another"));
     }
 }

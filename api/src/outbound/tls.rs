@@ -9,6 +9,7 @@ use daemon::certificates::Roots;
 use rustls::ClientConfig;
 use rustls::client::verify_server_name;
 use rustls::crypto;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use serde_json::Value;
@@ -69,8 +70,8 @@ impl Settings {
     }
 }
 
-fn certificates(mut pem: &[u8]) -> Vec<CertificateDer<'static>> {
-    rustls_pemfile::certs(&mut pem).map_while(Result::ok).collect()
+fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).map_while(Result::ok).collect()
 }
 
 /// Accepts the servers with a certificate of these CAs.

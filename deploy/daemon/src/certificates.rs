@@ -12,7 +12,7 @@ mod roots;
 pub use clients::{ClientVerifier, InvalidCa};
 pub use keys::load_untrusted_key;
 pub use parsing::{InvalidCertificate, parse_certificate};
-pub use pem::{NoPrivateKey, private_key};
+pub use pem::{InvalidPem, NoPrivateKey, from_pem, private_key};
 pub use roots::Roots;
 
 /// Intermediates that are used. Four allow at most 65 steps, five already 326. Public CAs need up to three, not counting the root.

@@ -7,8 +7,6 @@ use k8s_openapi::api::core::v1::Secret;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use std::collections::HashMap;
@@ -73,9 +71,8 @@ fn load(secret: Option<&Secret>) -> Result<Arc<CertifiedKey>, Box<dyn Error>> {
     if pem.len() > CHAIN_BYTES_MAX {
         return Err(format!("tls.crt is longer than {CHAIN_BYTES_MAX} bytes").into());
     }
-    let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
-    // The parser's message can quote the key.
-    let key = PrivateKeyDer::from_pem_slice(&part("tls.key")?.0).map_err(|_| "tls.key is no private key")?;
+    let chain = daemon::certificates::from_pem(pem)?;
+    let key = daemon::certificates::private_key(&part("tls.key")?.0).map_err(|_| "tls.key is no private key")?;
     Ok(Arc::new(load_untrusted_key(chain, key)?))
 }
 

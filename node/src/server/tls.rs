@@ -32,7 +32,7 @@ pub enum TlsError {
     #[error("{0}")]
     Source(String),
     #[error("cannot be read: {0}")]
-    Pem(#[from] std::io::Error),
+    Pem(#[from] daemon::certificates::InvalidPem),
     #[error("there is no private key")]
     NoKey,
     /// The certificate does not match the key, or is invalid.
@@ -177,8 +177,8 @@ impl ClientCertVerifier for AcceptAnyCertificate {
 /// The certificates cannot be used.
 fn acceptor(certificates: &Certificates) -> Result<Acceptor, TlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let client_ca = rustls_pemfile::certs(&mut certificates.client_ca_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
-    let chain = rustls_pemfile::certs(&mut certificates.certificate_pem.as_slice()).collect::<Result<Vec<_>, _>>()?;
+    let client_ca = daemon::certificates::from_pem(&certificates.client_ca_pem)?;
+    let chain = daemon::certificates::from_pem(&certificates.certificate_pem)?;
     let key = daemon::certificates::private_key(&certificates.key_pem).map_err(|_| TlsError::NoKey)?;
     let verifier = Arc::new(ClientVerifier::new(&client_ca)?);
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -315,7 +315,7 @@ pub(crate) mod tests {
         tcp: TcpStream,
     ) -> tokio_rustls::client::TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
-        roots.add(rustls_pemfile::certs(&mut server.2.as_bytes()).next().unwrap().unwrap()).unwrap();
+        roots.add(daemon::certificates::from_pem(server.2.as_bytes()).unwrap().remove(0)).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -324,8 +324,8 @@ pub(crate) mod tests {
         let config = match client {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let chain = rustls_pemfile::certs(&mut certificate.as_bytes()).collect::<Result<_, _>>().unwrap();
-                let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut key.as_bytes()).unwrap().unwrap();
+                let chain = daemon::certificates::from_pem(certificate.as_bytes()).unwrap();
+                let key: PrivateKeyDer<'static> = daemon::certificates::private_key(key.as_bytes()).unwrap();
                 config.with_client_auth_cert(chain, key).unwrap()
             }
         };

@@ -58,8 +58,8 @@ impl Ca {
 #[allow(clippy::disallowed_methods, reason = "the runtime of a test ends its tasks")]
 async fn agent(ca: &Ca, mut replies: mpsc::Receiver<&'static str>) -> (u16, tokio::task::JoinHandle<String>) {
     let own = ca.issue("127.0.0.1");
-    let chain = rustls_pemfile::certs(&mut own.cert_pem.as_bytes()).collect::<Result<_, _>>().expect("a chain");
-    let key = rustls_pemfile::private_key(&mut own.key_pem.as_bytes()).expect("a key").expect("a key");
+    let chain = daemon::certificates::from_pem(own.cert_pem.as_bytes()).expect("a chain");
+    let key = daemon::certificates::private_key(own.key_pem.as_bytes()).expect("a key");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

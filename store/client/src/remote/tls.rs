@@ -5,7 +5,6 @@ use daemon::certificates::Roots;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use std::sync::Arc;
@@ -34,7 +33,7 @@ impl RemoteTls {
     /// # Errors
     /// There is no valid CA.
     pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, Box<dyn std::error::Error + Send + Sync>> {
-        let authorities = CertificateDer::pem_slice_iter(&self.trusted_ca_pem).collect::<Result<Vec<_>, _>>()?;
+        let authorities = daemon::certificates::from_pem(&self.trusted_ca_pem)?;
         let roots = Roots::parsable(authorities);
         let provider = Arc::new(aws_lc_rs::default_provider());
         let signatures = WebPkiServerVerifier::builder_with_provider(roots.all(), provider).build()?;
