@@ -8,6 +8,7 @@ use daemon::yielding::Yielding;
 use hyper_util::client::legacy::connect::{CaptureConnection, Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use node_sockets::{Quota, Slot};
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -16,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, Interval, interval_at};
+use tokio::time::{Instant, Interval, Sleep, interval_at, sleep};
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt, service_fn};
 
@@ -29,6 +30,13 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 const REUSABLE_MAX: usize = 4096;
 /// Reusable connections of one namespace. The limit is high because connections with a request in progress count, too.
 const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
+/// New connections of one [`Connector`] per [`TIME_WAIT`] that are closed normally. Further ones end with a reset, which frees the local
+/// port at once. Otherwise a client could use up the ports of the machine with 500 cancelled requests per second.
+const NORMAL_CLOSES_MAX: usize = 2048;
+/// Time in which the endpoint of such a connection can still read and respond after the client of a WebSocket has closed its side.
+const RESET_DELAY: Duration = Duration::from_secs(10);
+/// Time for which Linux keeps the port of a connection that this side has closed first.
+const TIME_WAIT: Duration = Duration::from_secs(60);
 
 pub(crate) type Connector = BoxCloneSyncService<http::Uri, TokioIo<Stream>, io::Error>;
 
@@ -47,18 +55,45 @@ pub(crate) struct Stream {
     backlog: Backlog,
     /// `None` if the connection serves only one request.
     reuse: Option<Slot<String>>,
+    /// See [`NORMAL_CLOSES_MAX`].
+    ends_with_reset: bool,
+    /// See [`RESET_DELAY`].
+    end_of_input: Option<Pin<Box<Sleep>>>,
+}
+
+/// The number of new connections in the current period of [`TIME_WAIT`].
+struct RecentConnections {
+    since: Instant,
+    count: usize,
+}
+
+impl RecentConnections {
+    /// Counts a connection, and returns the new number.
+    fn add(&mut self) -> usize {
+        if self.since.elapsed() >= TIME_WAIT {
+            (self.since, self.count) = (Instant::now(), 0);
+        }
+        self.count += 1;
+        self.count
+    }
 }
 
 pub(crate) fn connector(http: HttpConnector) -> Connector {
     let reusable = Quota::<String>::new(REUSABLE_MAX, REUSABLE_PER_NAMESPACE_MAX);
+    let recent = Arc::new(Mutex::new(RecentConnections { since: Instant::now(), count: 0 }));
     Connector::new(service_fn(move |origin: http::Uri| {
+        let ends_with_reset = recent.lock().add() > NORMAL_CLOSES_MAX;
         let (reusable, namespace) = (reusable.clone(), namespace_of(&origin));
         let connecting = http.clone().oneshot(origin);
         async move {
             daemon::descriptors::check_available()?;
             let socket = connecting.await.map_err(io::Error::other)?.into_inner();
             let reuse = namespace.and_then(|namespace| reusable.take(namespace));
-            Ok::<_, io::Error>(TokioIo::new(Stream::new(socket, reuse)))
+            node_sockets::limit_unsent(&socket)?;
+            if ends_with_reset {
+                node_sockets::reset_on_close(&socket)?;
+            }
+            Ok::<_, io::Error>(TokioIo::new(Stream { ends_with_reset, ..Stream::new(socket, reuse) }))
         }
     }))
 }
@@ -111,7 +146,15 @@ impl Claim {
 
 impl Stream {
     fn new(socket: TcpStream, reuse: Option<Slot<String>>) -> Self {
-        Self { socket: Yielding::new(socket), claims: Arc::new(()), stall: None, backlog: Backlog::default(), reuse }
+        Self {
+            socket: Yielding::new(socket),
+            claims: Arc::new(()),
+            stall: None,
+            backlog: Backlog::default(),
+            reuse,
+            ends_with_reset: false,
+            end_of_input: None,
+        }
     }
 
     /// Ready when a blocked write has to fail.
@@ -143,6 +186,9 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.end_of_input.as_mut().is_some_and(|end| end.as_mut().poll(context).is_ready()) {
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut self.socket).poll_read(context, buffer)
     }
 }
@@ -177,6 +223,13 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.ends_with_reset {
+            // No FIN, because it could still lead to TIME_WAIT.
+            self.end_of_input.get_or_insert_with(|| Box::pin(sleep(RESET_DELAY)));
+            // A read that is already waiting has to poll the new timer.
+            context.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
         Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }
@@ -276,12 +329,49 @@ mod tests {
             let (mut socket, _) = listener.accept().await.unwrap();
             socket.read_u8().await.unwrap();
             socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-            socket.read_to_end(&mut Vec::new()).await.unwrap();
+            // After so many connections, this one can end with a reset.
+            drop(socket.read_to_end(&mut Vec::new()).await);
         };
         let (response, closed) =
             tokio::join!(client.get(url("last")), tokio::time::timeout(Duration::from_secs(60), endpoint));
         assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);
         closed.expect("a further connection is closed after its response");
         drop(others);
+    }
+
+    #[tokio::test]
+    async fn connections_at_a_high_rate_leave_no_port_in_time_wait() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url: http::Uri = origin(listener.local_addr().unwrap(), None).parse().unwrap();
+        let client: Client<_, String> = Client::builder(TokioExecutor::new()).build(connector(HttpConnector::new()));
+        for number in 0..2 * NORMAL_CLOSES_MAX {
+            let endpoint = async {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                socket.read_u8().await.unwrap();
+                socket.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok").await.unwrap();
+                socket.read_to_end(&mut Vec::new()).await
+            };
+            let body = async { http_body_util::BodyExt::collect(client.get(url.clone()).await.unwrap()).await };
+            let (body, end) = tokio::join!(body, endpoint);
+            assert_eq!(body.unwrap().to_bytes(), "ok");
+            if end.is_err() {
+                assert!(number >= NORMAL_CLOSES_MAX, "{number}");
+                return;
+            }
+        }
+        panic!("no connection was reset");
+    }
+
+    #[tokio::test]
+    async fn a_websocket_that_ends_with_a_reset_first_gets_its_last_response() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut stream = Stream { ends_with_reset: true, ..Stream::new(socket, None) };
+        let (mut endpoint, _) = listener.accept().await.unwrap();
+        endpoint.write_u8(7).await.unwrap();
+        stream.shutdown().await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 7);
+        tokio::time::pause();
+        assert_eq!(tokio::time::timeout(2 * RESET_DELAY, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

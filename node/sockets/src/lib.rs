@@ -22,6 +22,9 @@ const BACKLOG: i32 = 1024;
 const BIND_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle time after which the kernel checks that a client still exists, so that its slot is released if it does not.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// Data that waits in the kernel until a client accepts it; further writes block. It can outlast the connection and its slot, and would
+/// otherwise grow to megabytes. Data in flight does not count, so this is no limit for distant clients.
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Runs a task until it ends or the supervisor shuts down. A panic is logged and does not affect other tasks.
 pub fn spawn(supervisor: &Supervisor, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
@@ -96,6 +99,11 @@ pub fn limit_stalls(stream: &TcpStream, limit: Duration) -> io::Result<()> {
     Ok(sockopt::set_tcp_user_timeout(stream, u32::try_from(limit.as_millis()).map_err(io::Error::other)?)?)
 }
 
+/// Limits the data that the kernel keeps for a peer that does not read. Accepted connections already have this limit.
+pub fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+}
+
 /// Makes the kernel discard unsent data when the socket is closed.
 pub fn reset_on_close(stream: &TcpStream) -> io::Result<()> {
     Ok(sockopt::set_socket_linger(stream, Some(Duration::ZERO))?)
@@ -104,6 +112,7 @@ pub fn reset_on_close(stream: &TcpStream) -> io::Result<()> {
 fn configure(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    limit_unsent(stream)?;
     stream.set_nodelay(true)
 }
 
@@ -137,5 +146,17 @@ mod tests {
         };
         bind_when_free(([127, 0, 0, 1], 80).into(), attempt).await;
         assert!(start.elapsed() < BIND_INTERVAL);
+    }
+
+    #[tokio::test]
+    async fn the_kernel_keeps_little_for_a_client_that_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        client.set_recv_buffer_size(64 * 1024).unwrap();
+        let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _slot) = accept(&listener, &Quota::new(1, 1)).await;
+        stream.writable().await.unwrap();
+        let bytes: usize = std::iter::from_fn(|| stream.try_write(&[0; 16 * 1024]).ok()).sum();
+        assert!(bytes < 512 * 1024, "{bytes}");
     }
 }

@@ -44,6 +44,7 @@ async fn handle(listener: &Listener, mut stream: TcpStream, client: IpAddr) -> i
     daemon::descriptors::check_available()?;
     let mut backend = timeout(STEP_MAX, TcpStream::connect(backend)).await??;
     backend.set_nodelay(true)?;
+    node_sockets::limit_unsent(&backend)?;
     tokio::io::copy_bidirectional(&mut stream, &mut backend).await.map(drop)
 }
 
