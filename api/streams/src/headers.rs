@@ -1,9 +1,6 @@
 //! Headers that concern one connection, and that a proxy therefore does not forward (RFC 9110, section 7.6.1).
 
-use http::header::{
-    AsHeaderName, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, PROXY_AUTHENTICATE, TRAILER, TRANSFER_ENCODING,
-    UPGRADE,
-};
+use http::header::{AsHeaderName, CONNECTION, HeaderMap, HeaderValue, PROXY_AUTHENTICATE, TRAILER, UPGRADE};
 
 /// The items of a header that is a list with commas.
 pub fn items(headers: &HeaderMap, name: impl AsHeaderName) -> impl Iterator<Item = &str> {
@@ -27,9 +24,6 @@ pub fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     daemon::hop_by_hop::remove(&mut kept);
     kept.remove(PROXY_AUTHENTICATE);
     kept.remove(TRAILER);
-    if headers.contains_key(TRANSFER_ENCODING) {
-        kept.remove(CONTENT_LENGTH);
-    }
     kept
 }
 

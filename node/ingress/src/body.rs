@@ -48,8 +48,12 @@ impl Body for SharedBody {
         let Some(Source { body, reader }) = &mut *source else {
             return Poll::Ready(Some(Err(io::Error::other("the request has ended before its body"))));
         };
-        let polled = Pin::new(body).poll_frame(context).map_err(io::Error::other);
+        let polled = Pin::new(&mut *body).poll_frame(context).map_err(io::Error::other);
         match reader {
+            // hyper reports a reset with NO_ERROR as a normal end.
+            Some(_) if matches!(polled, Poll::Ready(None)) && !body.is_end_stream() => {
+                Poll::Ready(Some(Err(io::Error::other("the stream was reset"))))
+            }
             Some(reader) => polled.map_ok(|frame| frame.map_data(|payload| reader.read(&payload))),
             None => polled,
         }

@@ -108,3 +108,25 @@ async fn trailers_of_a_request_cannot_forge_the_headers_of_the_proxy() {
     }
     assert!(seen.ends_with("hi\r\n0\r\n\r\n"), "{seen}");
 }
+
+#[tokio::test]
+async fn an_upload_that_is_reset_without_an_error_is_incomplete() {
+    const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    const POST: &[u8] = b"\0\0\x06\x01\x04\0\0\0\x01\x83\x87\x84\x01\x01x";
+    const END_STREAM: &[u8] = b"\0\0\0\0\x01\0\0\0\x01";
+    const RESET: &[u8] = b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\0";
+    for (last_frame, is_complete) in [(END_STREAM, true), (RESET, false)] {
+        let ((mut client, server), (sender, mut bodies)) = (tokio::io::duplex(1024), tokio::sync::mpsc::channel(1));
+        let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            sender.try_send(request.into_body()).unwrap();
+            std::future::pending::<http::Result<Response<String>>>()
+        });
+        let http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        let connection = http.serve_connection(TokioIo::new(server), service);
+        spawn(&Supervisor::new(), "connection", async { drop(connection.await) });
+        client.write_all(&[PREFACE_AND_SETTINGS, POST].concat()).await.unwrap();
+        let body = SharedBody::new(bodies.recv().await.unwrap(), Some(crate::unread::Unread::default().reader()));
+        client.write_all(last_frame).await.unwrap();
+        assert_eq!(body.collect().await.is_ok(), is_complete);
+    }
+}

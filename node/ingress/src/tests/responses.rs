@@ -60,3 +60,11 @@ fn the_task_of_an_unread_response_does_not_keep_the_state_of_forwarding() {
     let bytes = output_bytes(Forwarder::respond);
     assert!(bytes < 1024, "{bytes}");
 }
+
+#[tokio::test]
+async fn the_content_length_of_a_chunked_response_is_not_forwarded() {
+    let (_forwarder, response) =
+        forwarded("Transfer-Encoding: chunked\r\nContent-Length: 2\r\n\r\n5\r\nhello\r\n0\r\n\r\n").await;
+    assert_eq!(response.headers().get("content-length"), None);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "hello");
+}
