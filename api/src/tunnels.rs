@@ -10,6 +10,7 @@
 //! A machine gets only connections to its own node and pods, and TLS to the kubelet is verified as without a tunnel.
 
 use crate::auth::UserInfo;
+use crate::http::usage::Usage;
 use crate::http::{Body, upgrade};
 use crate::outbound::turns::Turns;
 use ::http::header::{CONNECTION, HeaderValue, UPGRADE};
@@ -73,7 +74,7 @@ type Order = (String, oneshot::Sender<io::Result<Io>>, OwnedSemaphorePermit);
 
 impl Tunnels {
     /// Takes over the connection of an authorized request for [`PATH`].
-    pub(crate) fn accept(&self, user: &UserInfo, request: &Parts) -> Result<Response<Body>, Status> {
+    pub(crate) fn accept(&self, user: &UserInfo, usage: Arc<Usage>, request: &Parts) -> Result<Response<Body>, Status> {
         // OpenID Connect and the token webhook can grant the name, but not the group.
         let node = user.name.strip_prefix(machines::USER_PREFIX).filter(|_| user.in_group(machines::GROUP));
         let node = node.filter(|_| request.headers.get(UPGRADE).is_some_and(|protocol| protocol == PROTOCOL));
@@ -81,7 +82,7 @@ impl Tunnels {
         let agent = self.register(node);
         let headers = [(CONNECTION, "Upgrade"), (UPGRADE, PROTOCOL)];
         let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-        upgrade::switch(request, headers, move |io| agent.serve(io))
+        upgrade::switch(request, headers, move |io| agent.serve(io, usage))
     }
 
     /// Connects to a target on a node. `None` if the node has no tunnel that works.
@@ -123,7 +124,9 @@ impl Agent {
         Arc::strong_count(&self.spares) > 1 || self.used_at.lock().is_some_and(|at| at.elapsed() < REPLACEMENT_MAX)
     }
 
-    async fn serve(self: Arc<Self>, mut tunnel: Io) -> io::Result<()> {
+    async fn serve(self: Arc<Self>, tunnel: Io, usage: Arc<Usage>) -> io::Result<()> {
+        // Input would otherwise count as an incomplete request of the machine, and the memory limit would close the tunnels of all users.
+        let mut tunnel: Io = Box::new(InspectReader::new(tunnel, move |input| usage.consumed(input.len())));
         let spare = Arc::clone(&self.spares);
         let (target, caller, turn) = loop {
             tokio::select! {
@@ -190,7 +193,8 @@ mod tests {
     /// Dials a node while the agent of `a` responds with these bytes. Returns the first line of the connection, or the error.
     async fn dial(node: &str, response: &str) -> Option<Result<String, String>> {
         let (tunnels, (server, agent)) = (Tunnels::default(), tokio::io::duplex(1024));
-        let (served, mut agent) = (tunnels.register("a").serve(Box::new(server)), Box::new(agent) as Io);
+        let (served, mut agent) =
+            (tunnels.register("a").serve(Box::new(server), Arc::default()), Box::new(agent) as Io);
         let responded = async {
             if read_line(&mut agent).await.unwrap() == KUBELET {
                 agent.write_all(response.as_bytes()).await.unwrap();
@@ -210,7 +214,7 @@ mod tests {
         let (tunnels, start) = (Tunnels::default(), Instant::now());
         let (server, agent) = tokio::io::duplex(1024);
         drop(agent);
-        tunnels.register("a").serve(Box::new(server)).await.unwrap();
+        tunnels.register("a").serve(Box::new(server), Arc::default()).await.unwrap();
         assert!(tunnels.dial("user", "a", KUBELET.to_owned()).await.is_none());
         assert_eq!(start.elapsed(), Duration::ZERO);
     }
@@ -227,7 +231,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_connection_ends_soon_after_its_caller() {
         let (tunnels, (server, agent)) = (Tunnels::default(), tokio::io::duplex(1024));
-        let (served, mut agent) = (tunnels.register("a").serve(Box::new(server)), Box::new(agent) as Io);
+        let (served, mut agent) =
+            (tunnels.register("a").serve(Box::new(server), Arc::default()), Box::new(agent) as Io);
         let (began, used) = (Instant::now(), Duration::from_secs(100));
         let called = async {
             let mut connection = tunnels.dial("user", "a", KUBELET.to_owned()).await.unwrap().unwrap();
@@ -257,7 +262,7 @@ mod tests {
                     targets.push(read_line(&mut node).await.unwrap());
                     write_line(&mut node, "refused").await.unwrap();
                 };
-                tokio::join!(Arc::clone(&agent).serve(Box::new(server)), reject).0.unwrap();
+                tokio::join!(Arc::clone(&agent).serve(Box::new(server), Arc::default()), reject).0.unwrap();
             }
         };
         tokio::join!(futures::future::join_all(dials), serve_all);
@@ -270,8 +275,30 @@ mod tests {
         for (group, is_registered) in [("dev", false), (machines::GROUP, true)] {
             let tunnels = Tunnels::default();
             // The upgrade itself fails, because the request has no connection.
-            drop(tunnels.accept(&UserInfo::new("raftsman:machine:a", [group]), &request));
+            drop(tunnels.accept(&UserInfo::new("raftsman:machine:a", [group]), Arc::default(), &request));
             assert_eq!(tunnels.0.lock().contains_key("a"), is_registered, "{group}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relayed_bytes_do_not_count_as_memory_of_the_machine() {
+        let (tunnels, usage) = (Tunnels::default(), Arc::new(Usage::default()));
+        usage.set_user(&Arc::new(UserInfo::new("raftsman:machine:a", [machines::GROUP])));
+        let (server, mut agent) = tokio::io::duplex(1024);
+        let server = InspectReader::new(server, {
+            let usage = Arc::clone(&usage);
+            move |input| assert!(usage.received(input.len()))
+        });
+        let served = tunnels.register("a").serve(Box::new(server), Arc::clone(&usage));
+        let responded = async move {
+            while agent.read_u8().await.unwrap() != b'\n' {}
+            agent.write_all(&b"\n".repeat(1 + 100_000)).await.unwrap();
+        };
+        let called = async {
+            let mut connection = tunnels.dial("user", "a", KUBELET.to_owned()).await.unwrap().unwrap();
+            connection.read_to_end(&mut Vec::new()).await.unwrap()
+        };
+        assert_eq!(tokio::join!(served, responded, called).2, 100_000);
+        assert_eq!(usage.memory_bytes(), 0);
     }
 }

@@ -64,7 +64,8 @@ pub(crate) fn apply(
     head.headers.remove(CONTENT_LENGTH);
     head.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
-    let bytes = body.occupied_bytes() + ENCODER_BYTES;
+    // A whole body is in memory already while it waits for its turn.
+    let bytes = body.whole().map_or(body.occupied_bytes(), |whole| whole.len()) + ENCODER_BYTES;
     let gzip = Gzip::new(body, Arc::clone(compressor), Arc::clone(user));
     let kept = Some(gzip.kept());
     Response::from_parts(head, Body::boxed(gzip.into_body()).occupying(bytes).keeping(kept))
@@ -103,6 +104,10 @@ mod tests {
         fn size_hint(&self) -> http_body::SizeHint {
             http_body::SizeHint::with_exact(self.0.as_slice().iter().map(|piece| piece.len() as u64).sum())
         }
+    }
+
+    fn streamed(content: impl Into<Bytes>) -> Body {
+        Body::boxed(Pieces(vec![content.into()].into_iter()))
     }
 
     fn headers(value: &'static str) -> HeaderMap {
@@ -145,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_connection_has_memory_for_the_compressed_responses_of_64_informers() {
-        let bytes = respond(Verb::List, Body::full(vec![b'x'; 200_000])).body().occupied_bytes();
+        let bytes = respond(Verb::List, streamed(vec![b'x'; 200_000])).body().occupied_bytes();
         assert!(64 * bytes < crate::http::connection::UNREAD_BYTES_MAX, "{bytes}");
     }
 
@@ -165,7 +170,7 @@ mod tests {
     async fn the_responses_of_a_user_take_turns_and_unread_ones_keep_none() {
         let (compressor, content) = (Arc::default(), Bytes::from(vec![b'x'; 8 * STEP_BYTES]));
         let start =
-            |_| apply(true, Verb::Get, Response::new(Body::full(content.clone())), &compressor, &user()).into_body();
+            |_| apply(true, Verb::Get, Response::new(streamed(content.clone())), &compressor, &user()).into_body();
         let mut bodies: Vec<Body> = (0..3 * USER_FRAMES_MAX).map(start).collect();
         for body in &mut bodies {
             assert!(futures::poll!(body.frame()).is_pending());
@@ -185,10 +190,21 @@ mod tests {
     async fn the_frame_that_is_being_compressed_counts_as_memory() {
         let text: Vec<u8> = (0..150_000u32).flat_map(|number| number.to_string().into_bytes()).collect();
         let text_bytes = text.len();
-        let mut body = respond(Verb::Get, Body::full(text)).into_body();
+        let mut body = respond(Verb::Get, streamed(text)).into_body();
         body.frame().await.expect("a frame").expect("in memory");
         assert_eq!(kept_bytes(&body), text_bytes);
         while body.frame().await.is_some() {}
         assert_eq!(kept_bytes(&body), 0);
+    }
+
+    #[tokio::test]
+    async fn a_whole_body_counts_as_memory_once_and_before_its_turn() {
+        for bytes in [1_000_000, 3_000_000] {
+            let mut body = respond(Verb::Get, Body::full(vec![b'x'; bytes])).into_body();
+            assert_eq!(body.occupied_bytes(), bytes + ENCODER_BYTES);
+            assert!(futures::poll!(body.frame()).is_pending());
+            tokio::task::yield_now().await;
+            assert_eq!(kept_bytes(&body), 0);
+        }
     }
 }

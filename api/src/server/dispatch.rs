@@ -388,7 +388,8 @@ impl App {
         let outcome = match decision {
             Err(status) => Ok(unsniffed(handlers::reject(cx.info.query(), request.headers(), &status))),
             Ok(()) if cx.info.path() == crate::tunnels::PATH => {
-                self.registry.tunnels.accept(&cx.user, &request.into_parts().0)
+                let usage = cx.connection.clone().unwrap_or_default();
+                self.registry.tunnels.accept(&cx.user, usage, &request.into_parts().0)
             }
             Ok(()) if cx.info.has_empty_segment() => Ok(not_found()),
             Ok(()) if let Some(extension) = self.handlers.extension(cx) => {

@@ -42,6 +42,8 @@ pub(super) struct GzipBody {
 
 pub(super) struct Gzip {
     inner: Body,
+    /// True if `inner` was in memory as a whole, and so is counted without its frames.
+    is_whole: bool,
     compressor: Arc<Compressor>,
     user: Arc<UserInfo>,
     /// `None` if the next block must not refer to earlier content.
@@ -88,6 +90,7 @@ impl Gzip {
     pub(super) fn new(inner: Body, compressor: Arc<Compressor>, user: Arc<UserInfo>) -> Self {
         let memory = Arc::new(Memory { of_body: inner.kept(), ..Memory::default() });
         Self {
+            is_whole: inner.is_whole(),
             inner,
             compressor,
             user,
@@ -166,7 +169,7 @@ impl Gzip {
         self.add_content(&checksum, content.len());
         self.segment =
             key.map(|key| NewSegment { key, start: self.output.len(), checksum, content_bytes: content.len() });
-        if self.segment.is_none() {
+        if self.segment.is_none() && !self.is_whole {
             self.memory.frame_bytes.store(content.len(), Relaxed);
         }
         self.input = content;
