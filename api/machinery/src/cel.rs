@@ -128,6 +128,12 @@ pub fn is_identifier(name: &str) -> bool {
         && !matches!(name, "true" | "false" | "null" | "in")
 }
 
+/// True if the expression has exactly this identifier or string, outside of its comments.
+pub fn mentions(expression: &str, name: &str) -> bool {
+    let tokens = lexer::tokens(&expression.chars().collect::<Vec<_>>()).unwrap_or_default();
+    tokens.iter().any(|token| token.text.trim_matches(['"', '\'', '`']) == name)
+}
+
 /// The error with its line of the expression and a mark below its column.
 fn display(characters: &[char], error: &Error) -> String {
     let before = &characters[..error.at.min(characters.len())];

@@ -174,6 +174,14 @@ impl Expression {
         Program::compile(source, &[(variable, of)]).map(Self)
     }
 
+    /// Fails if the expression can never return a boolean.
+    fn into_condition(self) -> Result<Self, String> {
+        match self.0.result() {
+            Type::Bool | Type::Dyn => Ok(self),
+            other => Err(format!("must evaluate to bool but got {other}")),
+        }
+    }
+
     fn eval<'a>(&'a self, input: Val<'a>) -> Result<Value, String> {
         let budget = Budget::new(cel::CONDITIONS_COST_MAX);
         self.0.eval(&[input], &budget).and_then(|value| value.to_json(&budget)).map_err(|error| error.to_string())

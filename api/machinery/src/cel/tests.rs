@@ -255,3 +255,10 @@ fn a_duration_field_has_the_value_that_go_reads() {
         assert!(matches!(found, Val::Duration(nanos) if nanos == want), "{text}: {found:?}");
     }
 }
+
+#[test]
+fn a_comment_or_a_longer_name_does_not_mention_a_name() {
+    for (expression, wanted) in [("a.?b", true), ("a['b']", true), ("a // b", false), ("a.is_b", false)] {
+        assert_eq!(mentions(expression, "b"), wanted, "{expression}");
+    }
+}

@@ -162,7 +162,9 @@ impl Webhook {
         if let Some((_, error)) = checks.into_iter().find(|(holds, _)| !holds) {
             return Err(error.into());
         }
-        let condition = |one: &Value| Expression::new(str_or_empty(one, &["expression"]), "request", spec::cel_type());
+        let condition = |one: &Value| {
+            Expression::new(str_or_empty(one, &["expression"]), "request", spec::cel_type())?.into_condition()
+        };
         Ok(Self {
             remote: Remote::read(&config.connection_info.kube_config_file, files)?,
             conditions: config.match_conditions.iter().map(condition).collect::<Result<_, _>>()?,

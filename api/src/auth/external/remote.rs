@@ -2,7 +2,7 @@
 
 use super::Files;
 use crate::outbound::credentials::{Credentials, file_or_data};
-use crate::outbound::{Client, Error};
+use crate::outbound::{CALLS_MAX, Client, Error};
 use ::http::Request;
 use api_machinery::value::{items_at, str_or_empty};
 use base64::Engine;
@@ -13,7 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 /// A larger response rejects the token or denies the request.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -21,6 +22,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Remote {
     client: Arc<Client>,
+    /// The limit of `client`. Calls wait here instead, so that the finisher gets only those that were sent.
+    calls: Arc<Semaphore>,
     finisher: Finisher,
     responses: Arc<AtomicU64>,
 }
@@ -47,8 +50,12 @@ impl Remote {
             "caBundle": STANDARD.encode(file_or_data(cluster, "certificate-authority", &mut read)?),
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
-        let client = Arc::new(client.with_credentials(&Credentials::of_user(user, &mut read)?));
-        Ok(Self { client, finisher: Finisher::default(), responses: Arc::default() })
+        Ok(Self::of(client.with_credentials(&Credentials::of_user(user, &mut read)?)))
+    }
+
+    fn of(client: Client) -> Self {
+        let calls = Arc::new(Semaphore::new(CALLS_MAX));
+        Self { client: Arc::new(client), calls, finisher: Finisher::default(), responses: Arc::default() }
     }
 
     /// Number of successful reviews. It includes cancelled ones, so that a client cannot make the webhook appear to hang.
@@ -56,18 +63,21 @@ impl Remote {
         self.responses.load(Relaxed)
     }
 
-    /// Posts a review and returns its status. If the caller is cancelled, the [`Finisher`] keeps the call and its `turn`.
+    /// Posts a review and returns its status. If the caller is cancelled, the [`Finisher`] keeps a call that has
+    /// begun, and its `turn`.
     pub(super) async fn review(
         &self,
         review: &str,
         timeout: Duration,
         turn: Arc<OwnedSemaphorePermit>,
     ) -> Result<Value, Error> {
+        let deadline = Instant::now() + timeout;
+        let permit = timeout_at(deadline, Arc::clone(&self.calls).acquire_owned()).await.map_err(|_| Error::Timeout)?;
         let request = Request::post(self.client.path()).body(review.to_owned().into())?;
         let (client, responses) = (Arc::clone(&self.client), Arc::clone(&self.responses));
         let call = async move {
-            let _turn = turn;
-            let bytes = client.call(None, request, timeout, RESPONSE_BYTES_MAX).await?;
+            let _held = (turn, permit);
+            let bytes = client.call(None, request, deadline - Instant::now(), RESPONSE_BYTES_MAX).await?;
             let mut review: Value = serde_json::from_slice(&bytes).map_err(|error| Error::Body(error.into()))?;
             let status = review.get_mut("status").map(Value::take).filter(Value::is_object);
             let status = status.ok_or_else(|| Error::Body("it has no status".into()))?;
@@ -83,20 +93,28 @@ mod tests {
     use super::*;
     use crate::outbound::testing::Server;
     use futures::FutureExt;
-    use tokio::sync::Semaphore;
 
     #[tokio::test]
     async fn a_cancelled_review_keeps_its_turn_until_the_webhook_has_responded() {
         let server = Server::start(|_, _| json!({"status": {}})).await;
-        let remote = Remote {
-            client: Arc::new(Client::of(&server.config("/"))),
-            finisher: Finisher::default(),
-            responses: Arc::default(),
-        };
+        let remote = Remote::of(Client::of(&server.config("/")));
         let turns = Arc::new(Semaphore::new(1));
         let turn = Arc::new(Arc::clone(&turns).try_acquire_owned().unwrap());
         assert!(remote.review("{}", Duration::from_secs(600), turn).now_or_never().is_none());
         let _next = turns.acquire().await;
         assert_eq!((server.take().len(), remote.responses()), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn a_review_that_is_cancelled_in_the_queue_is_not_sent() {
+        const REVIEWS: usize = 3 * CALLS_MAX;
+        let server = Server::start(|_, _| json!({"status": {}})).await;
+        let (remote, turns) = (Remote::of(Client::of(&server.config("/"))), Arc::new(Semaphore::new(REVIEWS)));
+        for _ in 0..REVIEWS {
+            let turn = Arc::new(Arc::clone(&turns).try_acquire_owned().unwrap());
+            let review = tokio::task::unconstrained(remote.review("{}", Duration::from_secs(600), turn));
+            assert!(review.now_or_never().is_none());
+        }
+        assert_eq!(REVIEWS - turns.available_permits(), CALLS_MAX);
     }
 }

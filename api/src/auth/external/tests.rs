@@ -129,6 +129,8 @@ async fn unsafe_issuers_are_rejected() {
         ("/claimValidationRules/0", json!({"expression": "has(claims.a)", "requiredValue": "b"}), "requiredValue"),
         ("/claimMappings/username", json!({"claim": "sub"}), "prefix"),
         ("/claimMappings/username", json!({"expression": "claims.email"}), "email_verified"),
+        ("/claimMappings/username", json!({"expression": "claims.email // email_verified"}), "email_verified"),
+        ("/claimValidationRules/0", json!({"expression": "string(claims.a)"}), "must evaluate to bool"),
         ("/claimMappings/extra/0/key", json!("authentication.kubernetes.io/node-name"), "extra key"),
         ("/claimMappings/extra", json!([extra, extra]), "must be unique"),
         ("/claimValidationRules/0", json!({"claim": "a", "required": "b"}), "unknown field"),

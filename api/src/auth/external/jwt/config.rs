@@ -3,7 +3,7 @@
 use super::keys::Keys;
 use super::{Expression, Issuer, Mapping};
 use crate::outbound::ca_bundle_error;
-use api_machinery::cel::Type;
+use api_machinery::cel::{self, Type};
 use api_machinery::names::is_dns1123_subdomain;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -76,7 +76,7 @@ impl Issuer {
         let rules = |rules: Vec<Rule>, compile: fn(&str) -> Result<Expression, String>| {
             rules
                 .into_iter()
-                .map(|rule| Ok((compile(&rule.expression)?, rule.message)))
+                .map(|rule| Ok((compile(&rule.expression)?.into_condition()?, rule.message)))
                 .collect::<Result<Vec<_>, String>>()
         };
         let extra = mappings
@@ -147,7 +147,7 @@ impl Config {
             ),
             (extra_keys.len() == extra.len(), "extra keys must be unique"),
             (
-                !uses_email || expressions.any(|source| source.contains("email_verified")),
+                !uses_email || expressions.any(|source| cel::mentions(source, "email_verified")),
                 "an expression must check claims.email_verified if the username uses claims.email",
             ),
         ];

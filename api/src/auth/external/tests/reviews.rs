@@ -128,6 +128,7 @@ async fn a_match_condition_with_an_unknown_field_or_a_wrong_type_is_rejected() {
         "request.resourceAttributes.apiGroup == 'apps'",
         "has(request.resourceAttributes.subResource)",
         "request.groups == 'dev'",
+        "request.groups.filter(group, group == 'dev')",
     ] {
         assert!(allowing(condition).await.is_err(), "{condition}");
     }
