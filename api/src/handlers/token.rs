@@ -140,7 +140,10 @@ impl Call<'_> {
                 }
                 bound.pod = Some(found);
                 if let Some(node) = object.field("spec.nodeName").filter(|node| !node.is_empty()) {
-                    let uid = self.look_up("nodes", node).await.map(|node| node.uid().to_owned()).unwrap_or_default();
+                    let uid = match self.look_up("nodes", node).await {
+                        Err(status) if status.code == 404 => String::new(),
+                        node => node?.uid().to_owned(),
+                    };
                     bound.node = Some(Ref { name: node.to_owned(), uid });
                 }
             }

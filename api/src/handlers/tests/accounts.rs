@@ -141,3 +141,18 @@ async fn the_default_token_of_a_pod_stays_valid_after_its_reported_expiry() {
         assert_eq!(spec["expirationSeconds"], reported.as_second() - issued);
     }
 }
+
+#[tokio::test]
+async fn no_token_is_issued_while_the_node_of_its_pod_cannot_be_read() {
+    let store = Arc::new(store_client::MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let account = json!({"metadata": {"name": "default"}});
+    server.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = json!("n");
+    server.post(PODS, &object).await.expect(201);
+    for (failing, code) in [(Some("/registry/nodes/"), 500), (None, 201)] {
+        store.fail_ranges(failing);
+        server.post(TOKEN, &json!({"spec": {"boundObjectRef": {"kind": "Pod", "name": "p"}}})).await.expect(code);
+    }
+}
