@@ -57,10 +57,7 @@ pub(crate) fn run_blocking(program: &str, arguments: &[&str], locked: &File) -> 
 
 fn command(program: &str) -> io::Result<std::process::Command> {
     let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
-    let mut command = std::process::Command::new(find_program(program).ok_or_else(missing)?);
-    // `busctl` would report its exit status to systemd as if it were that of this service.
-    command.env_remove("NOTIFY_SOCKET");
-    Ok(command)
+    find_program(program).map(node_cri::child::command).ok_or_else(missing)
 }
 
 fn standard_output(program: &str, output: &Output) -> io::Result<String> {
@@ -126,5 +123,10 @@ mod tests {
         }
         let mut rest = Vec::new();
         tokio::time::timeout(RUN_MAX, reader.read_to_end(&mut rest)).await.expect("the helper ends").unwrap();
+    }
+
+    #[test]
+    fn programs_do_not_inherit_the_join_token() {
+        assert!(command("sh").unwrap().get_envs().any(|(name, value)| name == "RAFTSMAN_TOKEN" && value.is_none()));
     }
 }

@@ -182,16 +182,17 @@ fn glob(pattern: &str, text: &str) -> bool {
 }
 
 /// Returns the entries of a secret by registry. Both formats are supported: `.dockerconfigjson` and the older
-/// `.dockercfg`.
+/// `.dockercfg`. Like the kubelet, it ignores Secrets of other types.
 fn entries(secret: &Secret) -> Vec<(String, Value)> {
     let data = secret.data.as_ref();
     // Nothing is copied: the parsed form of a secret with many tiny objects is a hundred times as large as its text.
     let read = |key: &str| -> Option<Map<String, Value>> { serde_json::from_slice(&data?.get(key)?.0).ok() };
-    let auths = read(".dockerconfigjson").and_then(|mut config| match config.remove("auths") {
-        Some(Value::Object(auths)) => Some(auths),
+    let auths = match secret.type_.as_deref() {
+        Some("kubernetes.io/dockerconfigjson") => read(".dockerconfigjson").and_then(|mut all| all.remove("auths")),
+        Some("kubernetes.io/dockercfg") => read(".dockercfg").map(Value::Object),
         _ => None,
-    });
-    auths.or_else(|| read(".dockercfg")).into_iter().flatten().collect()
+    };
+    if let Some(Value::Object(auths)) = auths { auths.into_iter().collect() } else { Vec::new() }
 }
 
 /// The field `auth` takes precedence, as in the kubelet. An empty entry stands for an anonymous pull.
@@ -227,7 +228,8 @@ mod tests {
 
     fn secret(auths: &Value) -> Secret {
         let config = ByteString(json!({ "auths": auths }).to_string().into_bytes());
-        Secret { data: Some([(".dockerconfigjson".to_owned(), config)].into()), ..Secret::default() }
+        let type_ = Some("kubernetes.io/dockerconfigjson".to_owned());
+        Secret { type_, data: Some([(".dockerconfigjson".to_owned(), config)].into()), ..Secret::default() }
     }
 
     fn matching(image: &str, secret: &Secret) -> Vec<Credentials> {
@@ -313,7 +315,8 @@ mod tests {
     #[test]
     fn the_older_format_of_a_secret_is_supported() {
         let config = ByteString(br#"{"registry.test": {"username": "u", "password": "p"}}"#.to_vec());
-        let secret = Secret { data: Some([(".dockercfg".to_owned(), config)].into()), ..Secret::default() };
+        let type_ = Some("kubernetes.io/dockercfg".to_owned());
+        let secret = Secret { type_, data: Some([(".dockercfg".to_owned(), config)].into()), ..Secret::default() };
         assert_eq!(matching("registry.test/web", &secret)[0].username, "u");
     }
 
@@ -385,5 +388,11 @@ mod tests {
             assert_eq!(setup.credentials(&pod, "registry.test/web").await.unwrap().0.len(), 1);
         });
         assert!(threads.load(Ordering::SeqCst) > 0);
+    }
+
+    #[test]
+    fn an_opaque_secret_is_not_sent_to_a_registry() {
+        let opaque = Secret { type_: Some("Opaque".into()), ..secret(&json!({"registry.test": {"username": "u"}})) };
+        assert!(matching("registry.test/web", &opaque).is_empty());
     }
 }

@@ -54,8 +54,8 @@ pub(super) async fn call(
     request: &Value,
     limit: Duration,
 ) -> Result<Response, String> {
-    let mut command = Command::new(program);
-    command.args(config.args.iter().flatten()).env_remove("NOTIFY_SOCKET");
+    let mut command = Command::from(node_cri::child::command(program));
+    command.args(config.args.iter().flatten());
     command.envs(config.env.iter().flatten().map(|variable| (&variable.name, &variable.value)));
     let output = tokio::time::timeout(limit, run(command, request.to_string())).await;
     let output = output.map_err(|_| "the plugin timed out".to_owned())?.map_err(|error| error.to_string())?;

@@ -26,10 +26,9 @@ pub(super) fn log_file(directory: &Path) -> PathBuf {
 /// Runs containerd until it ends or the token is cancelled. In the latter case it is stopped.
 pub(super) async fn run(program: &Path, directory: &Path, token: &CancellationToken) -> io::Result<ExitStatus> {
     let log = open_log(directory)?;
-    let mut child = Command::new(program)
+    let mut child = Command::from(crate::child::command(program))
         .arg("--config")
         .arg(directory.join("config.toml"))
-        .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)

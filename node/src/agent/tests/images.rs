@@ -14,7 +14,7 @@ fn api_with_private_image() -> FakeApi {
 fn pull_secret(uid: &str, password: &str) -> Value {
     let config = json!({"docker.io": {"username": "u", "password": password}}).to_string();
     let credentials = k8s_openapi::ByteString(config.into_bytes());
-    json!({"metadata": {"name": "s", "uid": uid}, "data": {".dockercfg": credentials}})
+    json!({"metadata": {"name": "s", "uid": uid}, "type": "kubernetes.io/dockercfg", "data": {".dockercfg": credentials}})
 }
 
 /// A pod with the name of its namespace that never pulls its image.
