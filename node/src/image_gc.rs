@@ -10,7 +10,7 @@ use crate::pods::worker::Shared;
 use crate::stats::machine::{FileSystem, Level};
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::image::PAUSE_IMAGE;
-use node_cri::{Error, Image};
+use node_cri::{Error, ErrorKind, Image, Runtime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -169,10 +169,18 @@ impl Collector {
             names.extend(image_names(&pod).into_iter().map(str::to_owned));
         }
         for name in names {
-            // A pod with an invalid name of an image must not prevent the collection.
-            used.extend(runtime.image_status(&name).await.ok().flatten().map(|image| image.id));
+            used.extend(image_id(runtime.as_ref(), &name).await?);
         }
         Ok(used)
+    }
+}
+
+async fn image_id(runtime: &dyn Runtime, name: &str) -> Result<Option<String>, Error> {
+    match runtime.image_status(name).await {
+        Ok(image) => Ok(image.map(|image| image.id)),
+        Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) => Err(error),
+        // A pod with an invalid name of an image must not prevent the collection.
+        Err(_) => Ok(None),
     }
 }
 
@@ -189,6 +197,7 @@ fn image_names(pod: &Pod) -> Vec<&str> {
 mod tests {
     use super::*;
     use crate::testing::kubelet_config;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use serde_json::{Value, json};
 
     // proves: KL-18
@@ -230,5 +239,14 @@ mod tests {
         let names = image_names(&pod);
         assert_eq!(names.len(), NAMES_PER_POD_MAX);
         assert_eq!(names[..3], ["v", "i0", "i1"]);
+    }
+
+    #[tokio::test]
+    async fn an_image_does_not_count_as_unused_while_the_runtime_is_unavailable() {
+        for (fault, is_error) in [(Fault::Unavailable, true), (Fault::Fails, false)] {
+            let runtime = FaultyRuntime::new();
+            runtime.inject("image_status", fault);
+            assert_eq!(image_id(&runtime, "web").await.is_err(), is_error);
+        }
     }
 }

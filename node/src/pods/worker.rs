@@ -85,6 +85,8 @@ pub struct Worker {
     environments: environments::LastEnvironments,
     /// IDs of containers that this worker stops or has stopped, until they are removed.
     stopping: BTreeSet<String>,
+    /// Those of them whose preStop hook and stop have both failed, as while the runtime restarts. The next attempt repeats the hook.
+    unfinished_hooks: BTreeSet<String>,
     /// Containers that were in back-off at the last sync.
     backing_off: BTreeSet<String>,
     is_failure_recorded: bool,
@@ -129,6 +131,7 @@ impl Worker {
             failed_creations: HashMap::new(),
             environments: environments::LastEnvironments::default(),
             stopping: BTreeSet::new(),
+            unfinished_hooks: BTreeSet::new(),
             backing_off: BTreeSet::new(),
             is_failure_recorded: false,
             cgroup_size: None,
@@ -385,6 +388,7 @@ impl Worker {
             Action::Remove(id) => {
                 self.shared.runtime.remove_container(id).await?;
                 self.stopping.remove(id);
+                self.unfinished_hooks.remove(id);
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
                     self.remove_container_files(pod, one).await;
                 }

@@ -13,16 +13,22 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::ObjectMeta;
-use node_cri::{ContainerState, ContainerStatus};
+use node_cri::{ContainerState, ContainerStatus, Runtime};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Maximum number of lines that are sent together. Only lines that are available at once are combined.
 const LINES_AT_ONCE_MAX: usize = 256;
+/// Minimum time between two requests for the state of a followed container, as in the kubelet.
+const STATE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn get(
     State(backend): State<Arc<Backend>>,
@@ -62,11 +68,7 @@ async fn open(
     // Free the pod first: the search for the tail of a long log can take seconds.
     drop(pod);
     let status = backend.runtime.container_status(&chosen.id).await.map_err(|error| bad(error.to_string()))?;
-    let (runtime, id) = (Arc::clone(&backend.runtime), chosen.id.clone());
-    let is_running = move || {
-        let (runtime, id) = (Arc::clone(&runtime), id.clone());
-        async move { runtime.container_status(&id).await.is_ok_and(|status| status.state == ContainerState::Running) }
-    };
+    let is_running = running_check(Arc::clone(&backend.runtime), chosen.id.clone());
     let failed = |error: &dyn std::fmt::Display| {
         let id = format!("{}://{}", backend.runtime_name, chosen.id);
         bad(format!("unable to retrieve container logs for {id}: {error}"))
@@ -86,6 +88,25 @@ async fn open(
     // One HTTP chunk per line would cost more than the lines themselves.
     let chunks = lines.try_ready_chunks(LINES_AT_ONCE_MAX).map_ok(|lines| Bytes::from(lines.concat()));
     Ok(Body::from_stream(chunks.map_err(|error| error.1)))
+}
+
+/// Returns a function that yields false once the runtime has reported that the container has ended or is gone.
+fn running_check(runtime: Arc<dyn Runtime>, id: String) -> impl Fn() -> BoxFuture<'static, bool> {
+    let next_request = Mutex::new(Instant::now());
+    move || {
+        if Instant::now() < *next_request.lock() {
+            return Box::pin(async { true });
+        }
+        *next_request.lock() = Instant::now() + STATE_INTERVAL;
+        let (runtime, id) = (Arc::clone(&runtime), id.clone());
+        Box::pin(async move {
+            match runtime.container_status(&id).await {
+                Ok(status) => status.state == ContainerState::Running,
+                // Containers continue while the runtime restarts.
+                Err(error) => !error.is_not_found(),
+            }
+        })
+    }
 }
 
 /// The pod and the names of its containers, if it is bound to this node. A mirror pod has the UID of its static pod.
@@ -192,7 +213,20 @@ fn parse_options(query: &HashMap<String, String>, now: Timestamp) -> Option<LogO
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use serde_json::{Value, json};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_followed_log_outlasts_a_restart_of_the_runtime_and_seldom_calls_it() {
+        let runtime = FaultyRuntime::new();
+        let is_running = running_check(Arc::new(runtime.clone()), "removed".to_owned());
+        runtime.inject("container_status", Fault::Fails);
+        assert!(is_running().await);
+        runtime.forget_calls();
+        assert!(is_running().await && !runtime.was_called("container_status"));
+        tokio::time::advance(STATE_INTERVAL).await;
+        assert!(!is_running().await);
+    }
 
     #[test]
     fn log_options_are_parsed_and_invalid_ones_are_rejected() {

@@ -20,6 +20,8 @@ pub(crate) enum Fault {
     /// Only the next call.
     Fails,
     KeepsFailing,
+    /// Each call fails as while the runtime restarts.
+    Unavailable,
     /// Only the next call.
     Panics,
 }
@@ -109,6 +111,7 @@ impl FaultyRuntime {
                 Ok(())
             }
             Some((_, Fault::Fails | Fault::KeepsFailing)) => Err(Error::new(ErrorKind::Other, "on purpose")),
+            Some((_, Fault::Unavailable)) => Err(Error::new(ErrorKind::Unavailable, "on purpose")),
             Some((_, Fault::Panics)) => panic!("{call}: on purpose"),
         }
     }

@@ -121,3 +121,23 @@ async fn a_forced_deletion_does_not_wait_for_the_environment_of_a_container() {
     api.remove("pods", pod);
     assert!(time_until_end(&runtime, "c").await < crate::api_request::API_MAX / 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pre_stop_hook_is_repeated_only_if_it_failed_together_with_the_stop() {
+    for has_hook_failed in [true, false] {
+        let (runtime, mut pod) = (FaultyRuntime::new(), pod_with_hook());
+        delete(&mut pod);
+        run_containers(&runtime, "p", &["hook"], "web").await;
+        runtime.inject("stop_container", Fault::Fails);
+        if has_hook_failed {
+            runtime.inject("exec_sync", Fault::Fails);
+        }
+        let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+        while !runtime.was_called("stop_container") {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        runtime.forget_calls();
+        time_until_end(&runtime, "hook").await;
+        assert_eq!(runtime.was_called("exec_sync"), has_hook_failed);
+    }
+}

@@ -24,6 +24,12 @@ const CLEAN_UP_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Grace period of containers whose pod was deleted from the API server by force, as in the kubelet.
 const GRACE_FORCED: Duration = Duration::from_secs(1);
 
+struct FailedStop {
+    error: Error,
+    /// The ID of the container, if its preStop hook has failed too.
+    unfinished_hook: Option<String>,
+}
+
 impl Worker {
     /// Stops containers at the same time, except for sidecars, which are stopped after the app containers. Returns early
     /// if the pod is deleted or evicted, or its grace period is shortened meanwhile: the next sync stops the rest.
@@ -34,14 +40,15 @@ impl Worker {
         stopping: &[(&ContainerStatus, Duration)],
     ) -> Result<bool, Failure> {
         let longest = stopping.iter().map(|(_, grace)| *grace).max().unwrap_or_default();
-        let first: Vec<bool> = stopping.iter().map(|(one, _)| self.stopping.insert(one.id.clone())).collect();
+        let mut needs_hook = |id: &String| self.stopping.insert(id.clone()) || self.unfinished_hooks.remove(id);
+        let hooks: Vec<bool> = stopping.iter().map(|(one, _)| needs_hook(&one.id)).collect();
         let order = TerminationOrder::new(pod, stopping.iter().map(|(one, _)| one.name.as_str()));
         let mut changes = self.pod.clone();
         let runs_others = observed.running().any(|one| stopping.iter().all(|(other, _)| other.id != one.id));
         let stops = stopping
             .iter()
-            .zip(first)
-            .map(|((one, grace), is_first)| self.stop_one(pod, observed, one, *grace, is_first, &order));
+            .zip(hooks)
+            .map(|((one, grace), runs_hook)| self.stop_one(pod, observed, one, *grace, runs_hook, &order));
         // An eviction interrupts this call only if it stops further containers, or has a shorter grace period.
         let evicted = async {
             let failure = self.shared.roster.termination(uid(pod)).await;
@@ -57,7 +64,13 @@ impl Worker {
             never = self.report_readiness(pod, observed) => match never {},
         };
         match results {
-            Some(results) => results.into_iter().collect::<Result<(), Error>>()?,
+            Some(results) => {
+                let failures: Vec<FailedStop> = results.into_iter().filter_map(Result::err).collect();
+                self.unfinished_hooks.extend(failures.iter().filter_map(|failure| failure.unfinished_hook.clone()));
+                if let Some(first) = failures.into_iter().next() {
+                    return Err(first.error.into());
+                }
+            }
             // All containers are stopped together now, each with its hook.
             None if runs_others => {
                 for (one, _) in stopping {
@@ -96,32 +109,35 @@ impl Worker {
         Ok(true)
     }
 
-    /// Runs the preStop hook once, waits for the container's turn, and stops it within the rest of the grace period.
+    /// Runs the preStop hook, waits for the container's turn, and stops it within the rest of the grace period.
     async fn stop_one(
         &self,
         pod: &Pod,
         observed: &Observed,
         one: &ContainerStatus,
         grace: Duration,
-        is_first: bool,
+        runs_hook: bool,
         order: &TerminationOrder,
-    ) -> Result<(), Error> {
+    ) -> Result<(), FailedStop> {
         let began = tokio::time::Instant::now();
         let left = || grace.saturating_sub(began.elapsed());
-        let container = find(pod, &one.name).filter(|_| is_first && self.shared.setup.is_some() && !grace.is_zero());
+        let container = find(pod, &one.name).filter(|_| runs_hook && self.shared.setup.is_some() && !grace.is_zero());
         let hook = container.and_then(|container| Some((container, container.lifecycle.as_ref()?.pre_stop.as_ref()?)));
+        let mut unfinished_hook = None;
         if let Some((container, hook)) = hook
             && let Err(error) = self.run_hook(pod, &self.target(pod, observed, &one.id), container, hook, grace).await
         {
             tracing::debug!(pod = pod.metadata.name, container = one.name, error, "preStop hook failed");
             let message = "PreStopHook failed".to_owned();
             self.shared.recorder.pod(pod, Some(&one.name), true, "FailedPreStopHook", message);
+            // A hook that has used up the grace period gets no second one.
+            unfinished_hook = (!left().is_zero()).then(|| one.id.clone());
         }
         // A container whose turn does not come within the grace period is stopped anyway.
         let _ = tokio::time::timeout(left(), order.wait_for_turn(&one.name)).await;
         let stopped = self.shared.runtime.stop_container(&one.id, left().max(GRACE_MIN)).await;
         order.ended(&one.name);
-        stopped
+        stopped.map_err(|error| FailedStop { error, unfinished_hook })
     }
 
     /// Runs the `postStart` hook. If it fails, the container is stopped and the error message is returned.
