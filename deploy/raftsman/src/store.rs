@@ -356,6 +356,18 @@ mod tests {
     }
 
     #[test]
+    fn the_allowed_names_of_clients_in_a_file_are_enforced() {
+        let names = |list: &str| {
+            let section = format!("{{cert-file: a, key-file: b, trusted-ca-file: c, allowed-cn: {list}}}");
+            let tls = parse_file(&format!("client-transport-security: {section}")).tls.for_clients();
+            tls.ok().map(|tls| tls.unwrap().allowed_common_names.join(" "))
+        };
+        assert_eq!(names("[kube-apiserver, backup]").as_deref(), Some("kube-apiserver backup"));
+        assert_eq!(names("[]").as_deref(), Some(""));
+        assert_eq!(names("['', '']"), None);
+    }
+
+    #[test]
     fn a_retention_is_a_time_or_a_number_of_revisions() {
         assert_eq!(retention("periodic", "1h").unwrap(), (Duration::from_secs(3600), 0));
         assert_eq!(retention("revision", "1000").unwrap(), (Duration::ZERO, 1000));

@@ -1,7 +1,7 @@
 //! etcd's configuration file: YAML with the names of the flags as keys.
 
-use anyhow::{Context, Result, bail};
-use serde_json::{Map, Value};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Map, Value, json};
 use std::path::Path;
 
 use super::etcd_flags::{Settings, current_name};
@@ -40,8 +40,9 @@ fn parse(text: &str) -> Result<Settings> {
             None | Some(Value::Null) => {}
             Some(Value::Object(keys)) => {
                 for (key, value) in keys {
-                    let prefix =
-                        if NAMES_IN_CERTIFICATES.contains(&key.as_str()) { certificate_prefix } else { prefix };
+                    let lists_names = NAMES_IN_CERTIFICATES.contains(&key.as_str());
+                    ensure!(!lists_names || value != json!([""]), "{section}.{key} has only an empty name");
+                    let prefix = if lists_names { certificate_prefix } else { prefix };
                     add(&mut settings, format!("{prefix}{key}"), &value)?;
                 }
             }
@@ -117,5 +118,10 @@ peer-transport-security:
         assert_eq!(settings, expected);
         assert!(parse("- a\n").is_err());
         assert!(parse("client-transport-security: on\n").is_err());
+    }
+
+    #[test]
+    fn an_empty_allowed_name_does_not_allow_all_certificates() {
+        assert!(parse("peer-transport-security: {allowed-cn: ['']}").is_err());
     }
 }

@@ -50,6 +50,9 @@ pub(super) struct TlsFlags {
     /// Accept only clients with a certificate for one of these hosts, comma-separated
     #[arg(long)]
     client_cert_allowed_hostname: Option<String>,
+    /// Accept only clients with one of these common names, comma-separated
+    #[arg(long)]
+    client_cert_allowed_cn: Option<String>,
     /// Accept only peers with a certificate for one of these hosts, comma-separated
     #[arg(long)]
     peer_cert_allowed_hostname: Option<String>,
@@ -71,7 +74,11 @@ impl TlsFlags {
     pub(super) fn for_clients(&self) -> Result<Option<Tls>> {
         let options = Tls {
             crl_file: optional_path(self.client_crl_file.as_deref()),
-            allowed_hostnames: list(self.client_cert_allowed_hostname.as_deref()),
+            allowed_common_names: allowed_names("client-cert-allowed-cn", self.client_cert_allowed_cn.as_deref())?,
+            allowed_hostnames: allowed_names(
+                "client-cert-allowed-hostname",
+                self.client_cert_allowed_hostname.as_deref(),
+            )?,
             ..Tls::default()
         };
         with_files("", [&self.cert_file, &self.key_file, &self.trusted_ca_file], options)
@@ -87,8 +94,8 @@ impl TlsFlags {
         let options = Tls {
             outgoing_identity: cert.zip(key),
             crl_file: optional_path(self.peer_crl_file.as_deref()),
-            allowed_common_names: list(self.peer_cert_allowed_cn.as_deref()),
-            allowed_hostnames: list(self.peer_cert_allowed_hostname.as_deref()),
+            allowed_common_names: allowed_names("peer-cert-allowed-cn", self.peer_cert_allowed_cn.as_deref())?,
+            allowed_hostnames: allowed_names("peer-cert-allowed-hostname", self.peer_cert_allowed_hostname.as_deref())?,
             ..Tls::default()
         };
         with_files("peer-", [&self.peer_cert_file, &self.peer_key_file, &self.peer_trusted_ca_file], options)
@@ -131,6 +138,13 @@ fn with_files(prefix: &str, files: [&Option<PathBuf>; 3], options: Tls) -> Resul
 
 fn list(text: Option<&str>) -> Vec<String> {
     crate::config::list(text.unwrap_or_default())
+}
+
+/// Rejects a list of only empty names, as from unset variables in `$A,$B`. It would otherwise allow all certificates.
+fn allowed_names(flag: &str, text: Option<&str>) -> Result<Vec<String>> {
+    let names = list(text);
+    ensure!(!names.is_empty() || text.is_none_or(str::is_empty), "--{flag} has only empty names");
+    Ok(names)
 }
 
 fn minor_version(flag: &str, text: Option<&str>) -> Result<Option<u8>> {
