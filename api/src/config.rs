@@ -3,6 +3,7 @@
 use crate::audit;
 use crate::http::TlsMaterial;
 use crate::runtime_config::RuntimeConfig;
+use api_machinery::codec::{self, Format};
 use api_storage::Storage;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -125,4 +126,10 @@ pub(crate) fn typed<T: serde::de::DeserializeOwned>(
         return Err(format!("expected the kind {kind} of {group}, but found {own_kind} of {own_version}"));
     }
     serde_json::from_value(document).map_err(|error| error.to_string())
+}
+
+/// Decodes a configuration file. A repeated key is an error, because it would silently drop settings.
+pub(crate) fn strict_yaml(bytes: &[u8]) -> Result<serde_json::Value, String> {
+    let decoded = codec::decode(Format::Yaml, bytes).map_err(|error| error.to_string())?;
+    decoded.duplicates.first().map_or(Ok(decoded.value), |error| Err(error.to_string()))
 }

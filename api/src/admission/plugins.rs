@@ -2,10 +2,10 @@
 
 use super::webhook_users::Users;
 use super::{event_rate_limit, node_selector, pod_security_config, quota};
-use crate::config::typed;
-use api_machinery::codec::{self, Format};
+use crate::config::{strict_yaml, typed};
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 macro_rules! plugins {
@@ -100,7 +100,12 @@ impl Plugins {
         let has_former_group = document["apiVersion"] == "apiserver.k8s.io/v1alpha1";
         let group = if has_former_group { "apiserver.k8s.io" } else { "apiserver.config.k8s.io" };
         let config: Config = typed(document, group, "AdmissionConfiguration")?;
+        let mut names = HashSet::new();
         for Entry { name, path, configuration } in config.plugins {
+            // kube-apiserver silently ignores all but the first.
+            if !names.insert(name.clone()) {
+                return Err(format!("{name} has more than one entry"));
+            }
             let settings = configuration.map_or_else(|| read(&file.with_file_name(path.unwrap_or_default())), Ok);
             settings.and_then(|settings| self.set(&name, settings)).map_err(|error| format!("{name}: {error}"))?;
         }
@@ -137,5 +142,5 @@ fn bits(names: &[String]) -> Result<u32, String> {
 
 pub(super) fn read(file: &Path) -> Result<Value, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
-    codec::decode(Format::Yaml, &bytes).map(|decoded| decoded.value).map_err(|error| error.to_string())
+    strict_yaml(&bytes)
 }

@@ -5,6 +5,7 @@ use crate::auth::authz::Attributes;
 use api_machinery::codec::{self, Format};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
+use api_machinery::value::items_at;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -123,6 +124,9 @@ impl Policy {
         }
         for field in unknown_fields(&decoded.value) {
             tracing::warn!(field, "the audit policy has an unknown field, which is ignored");
+        }
+        for error in &decoded.duplicates {
+            tracing::warn!(%error, "the audit policy repeats a key; only the last value is used");
         }
         let document: Document =
             serde_json::from_value(decoded.value).map_err(|error| PolicyError::Decode(error.to_string()))?;
@@ -292,13 +296,19 @@ fn unknown_fields(document: &Value) -> Vec<String> {
         "omitStages",
         "omitManagedFields",
     ];
+    const RESOURCES: [&str; 3] = ["group", "resources", "resourceNames"];
     let unknown = |value: &Value, known: &[&str], prefix: String| -> Vec<String> {
         let fields = value.as_object().into_iter().flat_map(|object| object.keys());
         fields.filter(|name| !known.contains(&name.as_str())).map(|name| format!("{prefix}{name}")).collect()
     };
-    let rules = document.get("rules").and_then(Value::as_array).into_iter().flatten().enumerate();
-    let in_rules = rules.flat_map(|(index, rule)| unknown(rule, &RULE, format!("rules[{index}].")));
-    unknown(document, &TOP, String::new()).into_iter().chain(in_rules).collect()
+    let mut found = unknown(document, &TOP, String::new());
+    for (index, rule) in items_at(document, &["rules"]).iter().enumerate() {
+        found.extend(unknown(rule, &RULE, format!("rules[{index}].")));
+        for (position, resources) in items_at(rule, &["resources"]).iter().enumerate() {
+            found.extend(unknown(resources, &RESOURCES, format!("rules[{index}].resources[{position}].")));
+        }
+    }
+    found
 }
 
 #[cfg(test)]

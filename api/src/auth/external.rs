@@ -15,7 +15,6 @@ mod remote;
 use crate::auth::authz::Authorizer;
 use crate::auth::tokens::Tokens;
 use api_machinery::cel::{self, Budget, Program, Type, Val};
-use api_machinery::codec::{self, Format};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::convert::Infallible;
@@ -132,9 +131,7 @@ impl Files {
     }
 
     fn yaml(&mut self, path: &Path) -> Result<Value, String> {
-        let decoded =
-            codec::decode(Format::Yaml, &self.read(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
-        decoded.duplicates.first().map_or(Ok(decoded.value), |error| Err(format!("{}: {error}", path.display())))
+        crate::config::strict_yaml(&self.read(path)?).map_err(|error| format!("{}: {error}", path.display()))
     }
 
     fn config<T: DeserializeOwned>(&mut self, path: &Path, kind: &str) -> Result<T, String> {

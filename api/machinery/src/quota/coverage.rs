@@ -45,9 +45,13 @@ impl<'a> Coverage<'a> {
     /// An update that increases no amount needs no quota.
     pub fn needed(limited: &'a [LimitedResource], request: &Request<'_>) -> Self {
         let Request { resource, new, old, now, .. } = *request;
+        let cache = ScopeCache::default();
+        let applies = |one: &&Selector| has_scope((&one.scope_name, &one.operator, &one.values), resource, new, &cache);
+        // As in kube-apiserver, the resource of an entry restricts only its `matchContains`.
+        let scopes: Vec<_> = limited.iter().flat_map(|one| &one.match_scopes).filter(applies).collect();
         let limited =
             limited.iter().filter(|one| resource == GroupResource { group: &one.api_group, resource: &one.resource });
-        if limited.clone().next().is_none() {
+        if scopes.is_empty() && limited.clone().next().is_none() {
             return Self::default();
         }
         let mut used = usage(resource, new, now);
@@ -58,9 +62,7 @@ impl<'a> Coverage<'a> {
         }
         let parts = limited.clone().flat_map(|one| &one.match_contains);
         let limits = used.into_keys().filter(|name| parts.clone().any(|part| name.contains(part.as_str()))).collect();
-        let cache = ScopeCache::default();
-        let applies = |one: &&Selector| has_scope((&one.scope_name, &one.operator, &one.values), resource, new, &cache);
-        Self { limits, scopes: limited.flat_map(|one| &one.match_scopes).filter(applies).collect() }
+        Self { limits, scopes }
     }
 
     pub fn is_empty(&self) -> bool {

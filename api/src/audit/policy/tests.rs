@@ -106,3 +106,10 @@ fn invalid_policies_get_the_messages_of_kube_apiserver() {
     let error = policy("rules: [{level: None, nonResourceURLs: ['/a'], namespaces: [b]}]").unwrap_err().to_string();
     assert!(error.ends_with("rules cannot apply to both regular resources and non-resource URLs"), "{error}");
 }
+
+#[test]
+fn an_unknown_field_among_the_resources_of_a_rule_is_reported() {
+    let resources = serde_json::json!([{"group": "", "resources": [], "resourceNames": []}, {"resource": ["events"]}]);
+    let policy = serde_json::json!({"rules": [{"resources": resources}]});
+    assert_eq!(super::unknown_fields(&policy), ["rules[0].resources[1].resource"]);
+}

@@ -229,3 +229,20 @@ fn the_configuration_may_have_the_group_of_its_first_version() {
     std::fs::write(file.path(), config.to_string()).unwrap();
     Plugins::new(&[], &[], Some(file.path())).unwrap();
 }
+
+#[test]
+fn a_second_entry_of_a_plugin_is_rejected() {
+    let entry = json!({"name": "PodNodeSelector", "configuration": {"podNodeSelectorPluginConfig": {}}});
+    assert!(plugins("", "", json!([entry])).is_ok());
+    assert!(plugins("", "", json!([entry, entry])).is_err());
+}
+
+#[test]
+fn a_repeated_key_in_an_admission_configuration_is_rejected() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for count in [1, 2] {
+        let head = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\n";
+        std::fs::write(file.path(), head.to_owned() + &"plugins: []\n".repeat(count)).unwrap();
+        assert_eq!(Plugins::new(&[], &[], Some(file.path())).is_ok(), count == 1);
+    }
+}

@@ -252,3 +252,10 @@ async fn the_former_kind_of_the_quota_configuration_is_accepted() {
         assert!(message.contains("insufficient quota to consume"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn a_limited_scope_applies_regardless_of_the_resource_of_its_entry() {
+    let scopes = json!([{"scopeName": "BestEffort"}]);
+    let server = server_limiting(json!({"resource": "persistentvolumeclaims", "matchScopes": scopes})).await;
+    server.post(PODS, &pod("p")).await.expect(403);
+}
