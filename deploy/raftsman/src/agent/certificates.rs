@@ -131,7 +131,7 @@ impl Certificates {
         new.retain(|ca| old.contains(ca));
         new.extend(newest);
         let (text, file) = (new.iter().map(|der| to_pem(der)).collect::<String>(), self.folder.join(CA_FILE));
-        if files::read(&file).is_ok_and(|saved| saved == text) {
+        if new == old && files::read(&file).is_ok_and(|saved| saved == text) {
             return Ok(());
         }
         files::write_public(&file, text.as_bytes())?;
@@ -292,6 +292,9 @@ mod tests {
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let agent = agent_of(&listener, &old, folder.path());
+        // As if an earlier attempt had replaced the file, but failed to sync its folder.
+        let saved: String = authorities(&both).iter().map(|der| to_pem(der)).collect();
+        files::write_public(&folder.path().join(CA_FILE), saved.as_bytes()).unwrap();
         for (phase, published, want) in [
             (Phase::Trust, format!("{old}{forged}{leaf}"), both.clone()),
             (Phase::Trust, new.clone(), both.clone()),
