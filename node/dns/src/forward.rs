@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
@@ -38,6 +38,7 @@ struct Server {
     address: SocketAddr,
     /// True after it has responded neither to a query nor to a probe. It is then asked last, so that it does not delay every query.
     is_down: AtomicBool,
+    responses: AtomicU64,
 }
 
 impl Forwarder {
@@ -102,22 +103,23 @@ impl Forwarder {
 
 impl Server {
     fn new(address: SocketAddr) -> Self {
-        Self { address, is_down: AtomicBool::new(false) }
+        Self { address, is_down: AtomicBool::new(false), responses: AtomicU64::new(0) }
     }
 
     async fn ask(&self, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
         let response = timeout(RESPONSE_MAX, exchange(self.address, query, transport)).await??;
+        self.responses.fetch_add(1, Ordering::Relaxed);
         self.is_down.store(false, Ordering::Relaxed);
         Ok(response)
     }
 
-    /// As [`Self::ask`], but marks the server as down if a probe fails too. Without the probe, a pod could move all others to the next
-    /// server with a name that is slow to resolve.
+    /// As [`Self::ask`], but marks the server as down if it responds to nothing meanwhile. Without the probe, one pod's query for a slow
+    /// name would move all pods of a quiet node to the next server.
     async fn ask_with_probe(&self, query: &[u8], transport: Transport) -> io::Result<Vec<u8>> {
-        let mut is_alive = false;
+        let responses = self.responses.load(Ordering::Relaxed);
         let probe = async {
             sleep(PROBE_DELAY).await;
-            is_alive = self.ask(PROBE, Transport::Udp).await.is_ok();
+            drop(self.ask(PROBE, Transport::Udp).await);
             std::future::pending().await
         };
         let outcome = tokio::select! {
@@ -125,7 +127,7 @@ impl Server {
             never = probe => never,
         };
         if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
-            self.is_down.store(!is_alive, Ordering::Relaxed);
+            self.is_down.store(self.responses.load(Ordering::Relaxed) == responses, Ordering::Relaxed);
         }
         outcome
     }

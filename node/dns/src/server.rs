@@ -34,7 +34,7 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(15);
 /// Time for a client to accept the last responses of a TCP connection, and the interval at which that is checked.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
 const CLOSE_POLL: Duration = Duration::from_millis(50);
-/// The machine's name servers change when it joins another network.
+/// The machine's name servers change when it joins another network. Servers that are down are probed after each reload.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Starts the server. It responds with SERVFAIL for the cluster's domain until the informers are synced.
