@@ -1,4 +1,4 @@
-//! The environment of the programs that a node runs.
+//! The environment of containerd, credential plugins and the tools for volumes and cgroups.
 
 use std::ffi::OsStr;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Connections to endpoints, which are reset if the endpoint stops reading.
+//! Connections to endpoints. They end with a reset if the endpoint stops reading, or if too many are opened per minute.
 //!
 //! hyper closes a connection only after it has written its buffer, also if the request has ended and no longer counts for any limit.
 //! `TCP_USER_TIMEOUT` does not help: a short one ends slow uploads, and a long one delays the detection of a lost machine.
@@ -33,7 +33,7 @@ const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
 /// New connections of one [`Connector`] per [`TIME_WAIT`] that are closed normally. Further ones end with a reset, which frees the local
 /// port at once. Otherwise a client could use up the ports of the machine with 500 cancelled requests per second.
 const NORMAL_CLOSES_MAX: usize = 2048;
-/// Time in which the endpoint of such a connection can still read and respond after the client of a WebSocket has closed its side.
+/// Longest time between the close of a WebSocket's client and that reset. Data that is not relayed by then is lost.
 const RESET_DELAY: Duration = Duration::from_secs(10);
 /// Time for which Linux keeps the port of a connection that this side has closed first.
 const TIME_WAIT: Duration = Duration::from_secs(60);

@@ -104,7 +104,7 @@ pub fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
 }
 
-/// Makes the kernel discard unsent data when the socket is closed.
+/// Makes the socket end with a TCP reset, which discards unsent data and avoids TIME_WAIT.
 pub fn reset_on_close(stream: &TcpStream) -> io::Result<()> {
     Ok(sockopt::set_socket_linger(stream, Some(Duration::ZERO))?)
 }

@@ -126,7 +126,8 @@ impl Error {
         self.message.starts_with(NOT_CONNECTED)
     }
 
-    /// True if a write that returned this error may have been applied.
+    /// True if a write that returned this error may have been applied. It is false for `NO_SPACE` and `STOPPED`, although
+    /// etcd, unlike this store, can return them for an applied write.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self.code, Code::Unknown | Code::DeadlineExceeded | Code::Canceled | Code::Internal)
             || *self == Self::LEADER_CHANGED

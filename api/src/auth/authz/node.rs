@@ -83,6 +83,7 @@ impl NodeAuthorizer {
     }
 
     /// Waits until the caches that decide about the request are as new as this call. Fails after [`CATCH_UP_SECONDS_MAX`].
+    /// With an old etcd they can still be behind; see [`api_storage::ResourceStore::catch_up`].
     pub(super) async fn catch_up(&self, attributes: &Attributes<'_>) -> Result<(), String> {
         let caught_up = async {
             self.pods.catch_up().await?;

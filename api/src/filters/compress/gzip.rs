@@ -42,7 +42,7 @@ pub(super) struct GzipBody {
 
 pub(super) struct Gzip {
     inner: Body,
-    /// True if `inner` was in memory as a whole, and so is counted without its frames.
+    /// True if `inner` is one buffer. `apply` has already counted it, so `frame_bytes` stays 0.
     is_whole: bool,
     compressor: Arc<Compressor>,
     user: Arc<UserInfo>,
