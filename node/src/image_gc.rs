@@ -5,6 +5,7 @@
 
 use crate::eviction::Amount;
 use crate::kubelet_config::Fields;
+use crate::pods::image_name;
 use crate::pods::observed::containers;
 use crate::pods::worker::Shared;
 use crate::stats::machine::{FileSystem, Level};
@@ -178,8 +179,9 @@ impl Collector {
 async fn image_id(runtime: &dyn Runtime, name: &str) -> Result<Option<String>, Error> {
     match runtime.image_status(name).await {
         Ok(image) => Ok(image.map(|image| image.id)),
+        // A pod with an invalid name of an image must not prevent the collection. An error that quotes a long name can break the call.
+        Err(_) if image_name::check(name).is_err() => Ok(None),
         Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) => Err(error),
-        // A pod with an invalid name of an image must not prevent the collection.
         Err(_) => Ok(None),
     }
 }
@@ -247,6 +249,8 @@ mod tests {
             let runtime = FaultyRuntime::new();
             runtime.inject("image_status", fault);
             assert_eq!(image_id(&runtime, "web").await.is_err(), is_error);
+            runtime.inject("image_status", fault);
+            assert_eq!(image_id(&runtime, &"long".repeat(100_000)).await, Ok(None));
         }
     }
 }

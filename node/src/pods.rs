@@ -4,7 +4,7 @@ pub mod admission;
 pub mod backoff;
 pub mod config;
 pub(crate) mod ephemeral;
-mod image_name;
+pub(crate) mod image_name;
 pub mod observed;
 pub mod plan;
 pub(crate) mod resize;

@@ -14,7 +14,7 @@ const INVALID: &str = "invalid reference format";
 ///
 /// # Errors
 /// The name is invalid. The message is that of the distribution project's parser.
-pub(super) fn check(image: &str) -> Result<(), String> {
+pub(crate) fn check(image: &str) -> Result<(), String> {
     let (name, digest) = match image.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
         None => (image, None),
