@@ -6,7 +6,7 @@ use std::process::Command;
 /// A command without the variables that are meant only for this process.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
-    // With the first one, a program would report its status to systemd as if it were that of this service.
+    // With NOTIFY_SOCKET, a program would report its status to systemd as if it were that of this service.
     command.env_remove("NOTIFY_SOCKET").env_remove("RAFTSMAN_TOKEN");
     command
 }

@@ -329,9 +329,12 @@ mod tests {
             let (mut socket, _) = listener.accept().await.unwrap();
             socket.read_u8().await.unwrap();
             socket.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
-            // After so many connections, this one can end with a reset.
-            drop(socket.read_to_end(&mut Vec::new()).await);
+            socket.read_to_end(&mut Vec::new()).await.unwrap();
         };
+        // Begin a new period of `NORMAL_CLOSES_MAX`, so that the next connection is closed normally.
+        tokio::time::pause();
+        tokio::time::advance(TIME_WAIT).await;
+        tokio::time::resume();
         let (response, closed) =
             tokio::join!(client.get(url("last")), tokio::time::timeout(Duration::from_secs(60), endpoint));
         assert_eq!(response.unwrap().status(), http::StatusCode::NO_CONTENT);

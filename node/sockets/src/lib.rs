@@ -23,7 +23,7 @@ const BIND_INTERVAL: Duration = Duration::from_secs(1);
 /// Idle time after which the kernel checks that a client still exists, so that its slot is released if it does not.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// Data that waits in the kernel until a client accepts it; further writes block. It can outlast the connection and its slot, and would
-/// otherwise grow to megabytes. Data in flight does not count, so this is no limit for distant clients.
+/// otherwise grow to megabytes. Data in flight does not count, so a long round-trip time does not lower the throughput.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// Runs a task until it ends or the supervisor shuts down. A panic is logged and does not affect other tasks.

@@ -133,7 +133,9 @@ async fn a_pre_stop_hook_is_repeated_only_if_it_failed_together_with_the_stop() 
             runtime.inject("exec_sync", Fault::Fails);
         }
         let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+        let began = tokio::time::Instant::now();
         while !runtime.was_called("stop_container") {
+            assert!(began.elapsed() < Duration::from_secs(600), "the container was not stopped");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         runtime.forget_calls();

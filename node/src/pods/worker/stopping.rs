@@ -130,7 +130,7 @@ impl Worker {
             tracing::debug!(pod = pod.metadata.name, container = one.name, error, "preStop hook failed");
             let message = "PreStopHook failed".to_owned();
             self.shared.recorder.pod(pod, Some(&one.name), true, "FailedPreStopHook", message);
-            // A hook that has used up the grace period gets no second one.
+            // A hook that has used up the grace period is not repeated.
             unfinished_hook = (!left().is_zero()).then(|| one.id.clone());
         }
         // A container whose turn does not come within the grace period is stopped anyway.
