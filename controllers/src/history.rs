@@ -347,13 +347,9 @@ mod tests {
         }
         let (selector, template) = (LabelSelector::default(), template("new"));
         let source = Source { selector: &selector, template: &template, collisions: 0, hash_label: "hash" };
-        let mut work = Box::pin(current(&owner, &owners, &source, informers.revisions.index(), &api));
-        let mut polls = 0;
-        let counting = std::future::poll_fn(|task| {
-            polls += 1;
-            work.as_mut().poll(task)
-        });
-        assert_eq!(counting.await.unwrap().unwrap().old.len(), 50);
+        let (outcome, polls) =
+            crate::testing::count_polls(current(&owner, &owners, &source, informers.revisions.index(), &api)).await;
+        assert_eq!(outcome.unwrap().unwrap().old.len(), 50);
         assert!(polls > 50, "{polls}");
     }
 

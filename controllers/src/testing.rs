@@ -109,6 +109,17 @@ pub(crate) fn slow_client(server: &Server) -> (Client, Arc<AtomicUsize>) {
     (Client::new(service, "default"), result)
 }
 
+/// Returns the result of the work and the number of its polls. Other tasks can run between two polls.
+pub(crate) async fn count_polls<T>(work: impl Future<Output = T>) -> (T, usize) {
+    let (mut work, mut polls) = (Box::pin(work), 0);
+    let result = std::future::poll_fn(|cx| {
+        polls += 1;
+        work.as_mut().poll(cx)
+    })
+    .await;
+    (result, polls)
+}
+
 /// Adds 64 objects of 64 KiB to a collection. Asserts that `work`, which reads them, often lets other tasks run.
 pub(crate) async fn assert_reads_in_pieces<T>(server: &Server, collection: &str, work: impl Future<Output = T>) -> T {
     let labels = serde_json::json!({"a": "x".repeat(64 * 1024)});
@@ -116,12 +127,7 @@ pub(crate) async fn assert_reads_in_pieces<T>(server: &Server, collection: &str,
         let object = serde_json::json!({"metadata": {"name": format!("large-{number}"), "labels": labels}});
         server.put(&format!("{collection}/large-{number}"), object);
     }
-    let (mut work, mut polls) = (Box::pin(work), 0);
-    let result = std::future::poll_fn(|cx| {
-        polls += 1;
-        work.as_mut().poll(cx)
-    })
-    .await;
+    let (result, polls) = count_polls(work).await;
     assert!(polls > 50, "the work was polled only {polls} times");
     result
 }

@@ -173,13 +173,8 @@ async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
     let resource = ApiResource::erase::<Deployment>(&());
     let kinds = [Kind { resource, namespaced: true, is_preferred: true, verbs: Vec::new() }];
     let (controller, key) = (Controller::new(&context), Key::new("a", "h"));
-    let mut reconciling = std::pin::pin!(controller.reconcile(&key, &kinds, at(1000)));
-    let mut polls = 0;
-    let counting = std::future::poll_fn(|task| {
-        polls += 1;
-        reconciling.as_mut().poll(task)
-    });
-    counting.await.unwrap();
+    let (outcome, polls) = crate::testing::count_polls(controller.reconcile(&key, &kinds, at(1000))).await;
+    outcome.unwrap();
     assert!(polls > 100, "{polls}");
 }
 

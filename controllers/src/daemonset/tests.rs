@@ -214,12 +214,8 @@ async fn other_tasks_run_while_many_nodes_are_checked() {
         context.informers.nodes.apply(testing::typed(json!({"metadata": {"name": format!("n{number}")}})));
     }
     let controller = Controller::new(&context);
-    let (mut work, mut polls) = (Box::pin(controller.reconcile(api_client::Key::new("a", "agent"))), 0);
-    let counting = std::future::poll_fn(|task| {
-        polls += 1;
-        work.as_mut().poll(task)
-    });
-    counting.await.unwrap();
+    let (outcome, polls) = crate::testing::count_polls(controller.reconcile(api_client::Key::new("a", "agent"))).await;
+    outcome.unwrap();
     assert!(polls > 20, "{polls}");
 }
 

@@ -321,12 +321,8 @@ mod tests {
         let controller = controller_with(context);
         let node: Node =
             typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [{"key": "x", "effect": "NoExecute"}]}}));
-        let (mut work, mut polls) = (Box::pin(controller.evict(&node, Timestamp::now())), 0);
-        let counting = std::future::poll_fn(|task| {
-            polls += 1;
-            work.as_mut().poll(task)
-        });
-        assert_eq!(counting.await.unwrap(), None);
+        let (outcome, polls) = testing::count_polls(controller.evict(&node, Timestamp::now())).await;
+        assert_eq!(outcome.unwrap(), None);
         assert!(polls >= 5, "{polls}");
     }
 }

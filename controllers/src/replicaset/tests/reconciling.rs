@@ -191,13 +191,8 @@ async fn other_tasks_run_while_a_selector_is_compared_with_many_pods() {
         show(&context.informers.pods, json!({"metadata": {"name": number.to_string(), "namespace": "a"}}));
     }
     let controller = Controller::<ReplicaSet>::new(&context);
-    let mut reconciling = std::pin::pin!(controller.reconcile(key()));
-    let mut polls = 0;
-    let counting = std::future::poll_fn(|task| {
-        polls += 1;
-        reconciling.as_mut().poll(task)
-    });
-    counting.await.unwrap();
+    let (outcome, polls) = crate::testing::count_polls(controller.reconcile(key())).await;
+    outcome.unwrap();
     assert!(polls > 20, "{polls}");
 }
 
@@ -241,13 +236,8 @@ async fn status_after_yielding(set: Value) -> Value {
         show(&context.informers.pods, pod(&format!("p{number}"), Some("s"), 1));
     }
     let controller = Controller::<ReplicaSet>::new(&context);
-    let mut reconciling = std::pin::pin!(controller.reconcile(key()));
-    let mut polls = 0;
-    let counting = std::future::poll_fn(|task| {
-        polls += 1;
-        reconciling.as_mut().poll(task)
-    });
-    counting.await.unwrap();
+    let (outcome, polls) = crate::testing::count_polls(controller.reconcile(key())).await;
+    outcome.unwrap();
     assert!(polls > 20, "{polls}");
     server.get(SET).unwrap()["status"].clone()
 }

@@ -262,12 +262,8 @@ async fn other_tasks_run_between_large_pods_that_wait_for_their_claims() {
         let metadata = json!({"name": format!("data-db-{ordinal}"), "namespace": "a", "ownerReferences": [earlier]});
         cluster.context.informers.claims.apply(typed(json!({"metadata": metadata})));
     }
-    let (mut work, mut polls) = (Box::pin(cluster.reconcile()), 0);
-    let counting = std::future::poll_fn(|task| {
-        polls += 1;
-        work.as_mut().poll(task)
-    });
-    assert_eq!(counting.await, [format!("POST {REVISIONS}")]);
+    let (outcome, polls) = testing::count_polls(cluster.reconcile()).await;
+    assert_eq!(outcome, [format!("POST {REVISIONS}")]);
     assert!(polls > 50, "{polls}");
 }
 
