@@ -104,6 +104,7 @@ impl Controller {
     async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(deployment) = self.context.informers.deployments.index().get(&key) else { return Ok(Next::Wait) };
         let sets = self.claim(&deployment, &key).await?;
+        let (new, old) = template::split(&deployment, &sets).await;
         let pods = if recreates(&deployment) {
             sets.iter()
                 .flat_map(|set| self.context.informers.pods.index().owned_by(&key.namespace, uid(&set.metadata)))
@@ -111,7 +112,7 @@ impl Controller {
         } else {
             Vec::new()
         };
-        let observed = Observed { deployment, sets, pods, now: Timestamp::now() };
+        let observed = Observed { deployment, sets, new, old, pods, now: Timestamp::now() };
         let (step, mut status) = plan::plan(&observed);
         let revision = match step {
             Step::Revision(revision) => Some(revision),
@@ -216,7 +217,7 @@ impl Controller {
                 let existing = self.sets(deployment).get(set_name).await?;
                 let ours =
                     controller_of(&existing.metadata).is_some_and(|owner| owner.uid == uid(&deployment.metadata));
-                let same = template::split(deployment, &[Arc::new(existing)]).0.is_some();
+                let same = template::has_template(deployment, &existing);
                 if ours && same {
                     return Ok(());
                 }
@@ -321,6 +322,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn other_tasks_run_between_the_sets_of_a_paused_deployment() {
+        let path = "/apis/apps/v1/namespaces/a/deployments/web";
+        let version = |number: i64| {
+            let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"hostname": number.to_string()}});
+            json!({"metadata": {"name": "web", "namespace": "a", "uid": "d"},
+                "spec": {"paused": true, "replicas": 0, "revisionHistoryLimit": 50,
+                    "selector": {"matchLabels": {"app": "web"}}, "template": template}})
+        };
+        let server = Server::with([(path, version(0))]);
+        let controller = controller(&server);
+        let informers = &controller.context.informers;
+        informers.deployments.apply(typed(server.get(path).unwrap()));
+        for number in 1..=50 {
+            informers.replica_sets.apply(template::new_set(&typed(version(number)), number, 0));
+        }
+        let (outcome, polls) = testing::count_polls(controller.reconcile(Key::new("a", "web"))).await;
+        outcome.unwrap();
+        assert!(polls > 100, "{polls}");
+    }
+
+    #[tokio::test]
     async fn annotations_from_an_outdated_set_are_not_written() {
         let path = "/apis/apps/v1/namespaces/a/replicasets/s";
         let set = |revision: &str| json!({"metadata": {"name": "s", "annotations": {REVISION: revision}}});
@@ -330,7 +352,8 @@ mod tests {
         let annotations = outdated.metadata.annotations.clone().unwrap();
         let step = Step::Annotate(Arc::new(outdated), annotations);
         let deployment = Arc::new(typed(json!({"metadata": {"name": "web", "namespace": "a"}})));
-        let observed = Observed { deployment, sets: Vec::new(), pods: Vec::new(), now: Timestamp::now() };
+        let (sets, old, pods) = Default::default();
+        let observed = Observed { deployment, sets, new: None, old, pods, now: Timestamp::now() };
         assert!(controller(&server).carry_out(&observed, step, &mut DeploymentStatus::default()).await.is_err());
         assert_eq!(server.get(path).unwrap()["metadata"]["annotations"][REVISION], "2");
     }

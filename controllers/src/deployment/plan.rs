@@ -1,7 +1,7 @@
 //! Decides on the next step for a Deployment, as a pure function of its observed state.
 
 use super::numbers::*;
-use super::template::{new_set, next_revision, revision, set_annotations, split};
+use super::template::{new_set, next_revision, revision, set_annotations};
 use super::{progress, rollback, scale};
 use crate::objects::{Labels, is_terminating, phase, uid};
 use jiff::Timestamp;
@@ -14,7 +14,11 @@ pub struct Observed {
     pub deployment: Arc<Deployment>,
     /// ReplicaSets of the Deployment.
     pub sets: Vec<Arc<ReplicaSet>>,
-    /// Pods of these sets; used with the strategy Recreate only.
+    /// The set with the current template.
+    pub new: Option<Arc<ReplicaSet>>,
+    /// The other sets, oldest first.
+    pub old: Vec<Arc<ReplicaSet>>,
+    /// Pods of all sets; used with the strategy Recreate only.
     pub pods: Vec<Arc<Pod>>,
     pub now: Timestamp,
 }
@@ -42,9 +46,8 @@ pub enum Step {
 
 /// Returns the next step and the new status.
 pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
-    let Observed { deployment, sets, now, .. } = observed;
-    let (new, old) = split(deployment, sets);
-    let counts = || progress::counts(deployment, new.as_ref(), &old, *now);
+    let Observed { deployment, sets, new, old, now, .. } = observed;
+    let counts = || progress::counts(deployment, new.as_ref(), old, *now);
     if is_terminating(&deployment.metadata) {
         return (Step::UpdateStatus, counts());
     }
@@ -53,31 +56,31 @@ pub fn plan(observed: &Observed) -> (Step, DeploymentStatus) {
     }
     let is_paused = deployment.spec.paused.unwrap_or(false);
     let must_scale = is_paused || scale::is_scaling(deployment, sets);
-    let resizes = if must_scale { scale::scale(deployment, new.as_ref(), &old) } else { Vec::new() };
+    let resizes = if must_scale { scale::scale(deployment, new.as_ref(), old) } else { Vec::new() };
     // With the strategy Recreate, `scale` resizes nothing while several sets have replicas. The rollout then continues until one
     // is left; kube-controller-manager would wait forever.
     let only_scales = is_paused || !resizes.is_empty();
     // Progress is the difference from the last status, so each status of a rollout must report it.
-    let status = if only_scales { counts() } else { progress::rollout(deployment, new.as_ref(), &old, *now) };
-    if let Some(new) = &new
-        && let Some(step) = update_revision(deployment, new, &old)
+    let status = if only_scales { counts() } else { progress::rollout(deployment, new.as_ref(), old, *now) };
+    if let Some(new) = new
+        && let Some(step) = update_revision(deployment, new, old)
     {
         return (step, status);
     }
-    if !is_paused && let Some(rollback) = rollback::plan(deployment, new.as_ref(), &old) {
+    if !is_paused && let Some(rollback) = rollback::plan(deployment, new.as_ref(), old) {
         return (Step::RollBack(Box::new(rollback)), status);
     }
     if only_scales {
-        let step = if resizes.is_empty() { clean_up(deployment, &old) } else { Step::Resize(resizes) };
+        let step = if resizes.is_empty() { clean_up(deployment, old) } else { Step::Resize(resizes) };
         return (step, status);
     }
     let step = if recreates(deployment) {
-        recreate(observed, new.as_ref(), &old)
+        recreate(observed, new.as_ref(), old)
     } else {
-        roll(deployment, new.as_ref(), &old, sets)
+        roll(deployment, new.as_ref(), old, sets)
     };
     match step {
-        Step::UpdateStatus if progress::is_complete(deployment, &status) => (clean_up(deployment, &old), status),
+        Step::UpdateStatus if progress::is_complete(deployment, &status) => (clean_up(deployment, old), status),
         step => (step, status),
     }
 }

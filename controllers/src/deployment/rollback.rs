@@ -1,6 +1,6 @@
 //! Plans the rollback that the annotation [`ROLLBACK_TO`] requests. `kubectl rollout undo` changes the template itself instead.
 
-use super::template::{ROLLBACK_TO, restore, revision, split};
+use super::template::{ROLLBACK_TO, has_template, restore, revision};
 use crate::objects::{annotation, name};
 use api_client::events::Level;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
@@ -28,7 +28,7 @@ pub fn plan(deployment: &Deployment, new: Option<&Arc<ReplicaSet>>, old: &[Arc<R
     let (level, reason, message) = match old.iter().chain(new).find(|set| revision(&set.metadata) == wanted) {
         _ if wanted == 0 => (Level::Warning, NOT_FOUND, "Unable to find last revision.".to_owned()),
         None => (Level::Warning, NOT_FOUND, "Unable to find the revision to rollback to.".to_owned()),
-        Some(set) if split(deployment, std::slice::from_ref(set)).0.is_some() => {
+        Some(set) if has_template(deployment, set) => {
             let message = format!("The rollback revision contains the same template as current deployment {name:?}");
             (Level::Warning, "DeploymentRollbackTemplateUnchanged", message)
         }

@@ -7,7 +7,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Label that distinguishes the pods of different templates.
 pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
@@ -39,25 +39,27 @@ const SAFE_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Separates the set with the Deployment's template (the oldest, if there are several) from the others.
 ///
 /// As in kube-controller-manager, amounts are compared by value. That comparison is slow, so a set with the same notation is
-/// preferred.
-pub fn split(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> (Option<Arc<ReplicaSet>>, Vec<Arc<ReplicaSet>>) {
+/// preferred. Yields after each set, because a template can decode to many megabytes.
+pub async fn split(
+    deployment: &Deployment,
+    sets: &[Arc<ReplicaSet>],
+) -> (Option<Arc<ReplicaSet>>, Vec<Arc<ReplicaSet>>) {
     let mut sorted = sets.to_vec();
     sorted.sort_by(|left, right| {
         (created(&left.metadata), name(&left.metadata)).cmp(&(created(&right.metadata), name(&right.metadata)))
     });
-    let wanted = template(deployment);
-    let metadata = metadata_without_hash(wanted);
-    let oldest_with = |is_wanted: &dyn Fn(&PodTemplateSpec) -> bool| {
-        let has_template = |own: &PodTemplateSpec| is_wanted(own) && metadata_without_hash(own) == metadata;
-        sorted.iter().find(|set| set.spec.template.as_ref().is_some_and(has_template)).cloned()
+    let wanted = Wanted::of(deployment);
+    let position = match first_position(&sorted, |set| wanted.matches_exactly(set)).await {
+        None => first_position(&sorted, |set| wanted.matches_in_other_notation(set)).await,
+        found => found,
     };
-    let new = oldest_with(&|own| own.spec == wanted.spec).or_else(|| {
-        let spec = json!(wanted.spec);
-        oldest_with(&|own| differs_only_in_notation(&json!(own.spec), &spec))
-    });
-    let new_name = new.as_ref().map(|set| set.metadata.name.clone());
-    let old = sorted.into_iter().filter(|set| Some(&set.metadata.name) != new_name.as_ref()).collect();
-    (new, old)
+    (position.map(|at| sorted.remove(at)), sorted)
+}
+
+/// True if the set has the Deployment's template. Amounts are compared by value.
+pub fn has_template(deployment: &Deployment, set: &ReplicaSet) -> bool {
+    let wanted = Wanted::of(deployment);
+    wanted.matches_exactly(set) || wanted.matches_in_other_notation(set)
 }
 
 /// Creates the ReplicaSet object for the Deployment's template.
@@ -168,6 +170,43 @@ pub fn hash(template: &PodTemplateSpec, collisions: i32) -> String {
 
 fn template(deployment: &Deployment) -> &PodTemplateSpec {
     &deployment.spec.template
+}
+
+/// The template of a Deployment, prepared for comparisons with many sets.
+struct Wanted<'a> {
+    template: &'a PodTemplateSpec,
+    metadata: ObjectMeta,
+    spec_as_json: OnceLock<Value>,
+}
+
+impl<'a> Wanted<'a> {
+    fn of(deployment: &'a Deployment) -> Self {
+        let template = template(deployment);
+        Self { template, metadata: metadata_without_hash(template), spec_as_json: OnceLock::new() }
+    }
+
+    fn matches_exactly(&self, set: &ReplicaSet) -> bool {
+        self.matches(set, |own| own.spec == self.template.spec)
+    }
+
+    fn matches_in_other_notation(&self, set: &ReplicaSet) -> bool {
+        let spec = self.spec_as_json.get_or_init(|| json!(self.template.spec));
+        self.matches(set, |own| differs_only_in_notation(&json!(own.spec), spec))
+    }
+
+    fn matches(&self, set: &ReplicaSet, has_spec: impl Fn(&PodTemplateSpec) -> bool) -> bool {
+        set.spec.template.as_ref().is_some_and(|own| has_spec(own) && metadata_without_hash(own) == self.metadata)
+    }
+}
+
+async fn first_position(sets: &[Arc<ReplicaSet>], is_wanted: impl Fn(&ReplicaSet) -> bool) -> Option<usize> {
+    for (at, set) in sets.iter().enumerate() {
+        if is_wanted(set) {
+            return Some(at);
+        }
+        tokio::task::yield_now().await;
+    }
+    None
 }
 
 /// True if two PodSpecs differ, but only in the notation of amounts, such as `1Gi` and `1073741824`.

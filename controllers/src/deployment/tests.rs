@@ -3,6 +3,7 @@
 use super::plan::{self, Observed, Step};
 use super::template::{self, REVISION};
 use super::{numbers, progress};
+use futures::executor::block_on;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 use serde_json::{Value, json};
@@ -93,8 +94,9 @@ fn set(deployment: &Deployment, text: &str) -> Arc<ReplicaSet> {
 
 fn observe(text: &str, sets: &[&str]) -> Observed {
     let deployment = deployment(text);
-    let sets = sets.iter().map(|text| set(&deployment, text)).collect();
-    Observed { deployment: Arc::new(deployment), sets, pods: Vec::new(), now: now() }
+    let sets: Vec<_> = sets.iter().map(|text| set(&deployment, text)).collect();
+    let (new, old) = block_on(template::split(&deployment, &sets));
+    Observed { deployment: Arc::new(deployment), sets, new, old, pods: Vec::new(), now: now() }
 }
 
 fn describe(step: &Step) -> String {
@@ -326,7 +328,7 @@ fn the_set_of_a_template_without_labels_is_recognized() {
         let mut unlabelled = deployment("");
         unlabelled.spec.template.metadata = serde_json::from_value(metadata.clone()).unwrap();
         let set = Arc::new(template::new_set(&unlabelled, 1, 1));
-        assert!(template::split(&unlabelled, &[set]).0.is_some(), "{metadata}");
+        assert!(block_on(template::split(&unlabelled, &[set])).0.is_some(), "{metadata}");
     }
 }
 
@@ -347,10 +349,10 @@ fn a_rollback_ends_the_timeout_in_its_first_status() {
 fn a_set_is_new_only_if_its_template_has_the_same_labels_besides_the_hash() {
     let mut deployment = deployment("");
     let sets = [set(&deployment, "v1")];
-    assert_eq!(template::split(&deployment, &sets), (Some(Arc::clone(&sets[0])), Vec::new()));
+    assert_eq!(block_on(template::split(&deployment, &sets)), (Some(Arc::clone(&sets[0])), Vec::new()));
     let labels = deployment.spec.template.metadata.as_mut().unwrap().labels.as_mut().unwrap();
     labels.insert("tier".to_owned(), "front".to_owned());
-    assert_eq!(template::split(&deployment, &sets), (None, sets.to_vec()));
+    assert_eq!(block_on(template::split(&deployment, &sets)), (None, sets.to_vec()));
 }
 
 #[test]
@@ -363,7 +365,7 @@ fn another_notation_of_an_amount_needs_no_new_set() {
         deployment
     };
     let sets = [Arc::new(template::new_set(&with("v1", "1Gi"), 1, 1))];
-    let has_set = |image: &str, memory: &str| template::split(&with(image, memory), &sets).0.is_some();
+    let has_set = |image: &str, memory: &str| block_on(template::split(&with(image, memory), &sets)).0.is_some();
     assert!(has_set("v1", "1073741824"));
     assert!(!has_set("v1", "1G"));
     assert!(!has_set("v2", "1073741824"));
