@@ -2,7 +2,7 @@
 //! use it to measure how long a change takes to reach the network (kube-controller-manager:
 //! `EndpointsLastChangeTriggerTime`).
 
-use crate::objects::{created, name};
+use crate::objects::{created, is_finished, name};
 use api_client::Key;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// Annotation with the time, in RFC 3339.
 pub(crate) const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// Times of changes as of the last reconciliation of each Service. Deleted Services are forgotten, so that it is no larger
-/// than the Services and their pods.
+/// Times of changes as of the last reconciliation of each Service. Deleted Services are forgotten, and only pods that can be
+/// endpoints are kept, so that it grows no faster than the stored endpoints.
 #[derive(Default)]
 pub(crate) struct Tracker(Mutex<HashMap<Key, Seen>>);
 
@@ -29,9 +29,11 @@ impl Tracker {
     /// Time of the earliest change since the last call for this Service. For a new Service this is its creation. Must not be
     /// called concurrently for the same key.
     pub(crate) fn last_change(&self, key: &Key, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
+        let times = || pods.iter().filter_map(|pod| Some((pod, ready_since(pod)?)));
+        let kept = times().filter(|(pod, _)| can_be_endpoint(pod));
         let now = Seen {
             service: created(&service.metadata),
-            pods: pods.iter().filter_map(|pod| Some((name(&pod.metadata).to_owned(), ready_since(pod)?))).collect(),
+            pods: kept.map(|(pod, time)| (name(&pod.metadata).to_owned(), time)).collect(),
         };
         let since = now.service;
         let mut seen = self.0.lock();
@@ -39,9 +41,12 @@ impl Tracker {
             seen.insert(key.clone(), now);
             return Some(since);
         };
-        let changed = now.pods.iter().filter(|(name, time)| before.pods.get(*name).is_none_or(|old| *time > old));
+        let changed = times().filter(|(pod, time)| match before.pods.get(name(&pod.metadata)) {
+            Some(old) => time > old,
+            None => can_be_endpoint(pod),
+        });
         let service = (now.service > before.service).then_some(now.service);
-        let earliest = changed.map(|(_, time)| *time).chain(service).min();
+        let earliest = changed.map(|(_, time)| time).chain(service).min();
         seen.insert(key.clone(), now);
         earliest
     }
@@ -63,6 +68,10 @@ pub(crate) fn set_trigger_time(meta: &mut ObjectMeta, changed: Option<Timestamp>
     }
 }
 
+fn can_be_endpoint(pod: &Pod) -> bool {
+    !is_finished(pod) && pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some() || status.pod_ips.is_some())
+}
+
 fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready")?;
@@ -76,7 +85,7 @@ mod tests {
 
     fn pod(name: &str, since: &str) -> Arc<Pod> {
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": since});
-        let pod = json!({"metadata": {"name": name}, "status": {"conditions": [ready]}});
+        let pod = json!({"metadata": {"name": name}, "status": {"podIP": "10.42.0.2", "conditions": [ready]}});
         Arc::new(serde_json::from_value(pod).unwrap())
     }
 
@@ -95,6 +104,19 @@ mod tests {
         assert_eq!(change(&[pod("two", early)]), None, "a deleted pod has no time");
         tracker.forget(&key);
         assert_eq!(tracker.last_change(&key, &service, &[]).unwrap().to_string(), "2026-01-01T00:00:00Z");
+    }
+
+    #[test]
+    fn pods_that_cannot_be_endpoints_take_no_memory() {
+        let (tracker, key, service) = (Tracker::default(), Key::new("a", "web"), Service::default());
+        let (early, late) = ("2026-01-01T00:00:10Z", "2026-01-01T00:00:20Z");
+        tracker.last_change(&key, &service, &[pod("finished", early)]);
+        let mut pods = [pod("finished", late), pod("pending", early)];
+        Arc::make_mut(&mut pods[0]).status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
+        Arc::make_mut(&mut pods[1]).status.as_mut().unwrap().pod_ip = None;
+        assert_eq!(tracker.last_change(&key, &service, &pods), late.parse().ok(), "an endpoint was removed");
+        assert!(tracker.0.lock()[&key].pods.is_empty());
+        assert_eq!(tracker.last_change(&key, &service, &pods), None);
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub fn start(context: &Context) {
                 return ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await.map(drop));
             };
             if !has_endpoints(&service) {
+                tracker.forget(&key);
                 return Ok(Next::Wait);
             }
             let existing = informers.endpoints.index().get(&key);

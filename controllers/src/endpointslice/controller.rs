@@ -108,6 +108,7 @@ impl Controller {
             return Ok(Next::Wait);
         };
         if !has_endpoints(&service) {
+            self.tracker.forget(&key);
             return Ok(Next::Wait);
         }
         let mut pods = pods_of(&self.informers.pods, &service).await;
