@@ -61,6 +61,12 @@ listers! {
 type Handler = Arc<dyn Fn(&ClusterEvent) + Send + Sync>;
 
 impl Listers {
+    /// True if the pod was deleted or replaced, or is terminating.
+    pub(crate) fn is_deleted(&self, pod: &Pod) -> bool {
+        let live = self.pods.index().get(&Key::of(pod));
+        live.is_none_or(|live| live.metadata.uid != pod.metadata.uid || live.metadata.deletion_timestamp.is_some())
+    }
+
     /// Reports the changes that may help waiting pods, except for those of nodes and pods.
     pub(crate) fn on_event(&self, handler: &Handler) {
         forward(&self.resource_claims, handler, |_| ClusterEvent::Devices);

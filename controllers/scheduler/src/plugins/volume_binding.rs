@@ -238,10 +238,7 @@ impl Shared {
             if is_complete {
                 return Ok(());
             }
-            let live = self.listers.pods.index().get(&Key::of(pod));
-            if live
-                .is_none_or(|live| live.metadata.uid != pod.metadata.uid || live.metadata.deletion_timestamp.is_some())
-            {
+            if self.listers.is_deleted(pod) {
                 return Err("pod does not exist any more".to_owned());
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -14,6 +14,7 @@ use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -29,8 +30,17 @@ const LATE_WRITE_MAX: Duration = Duration::from_secs(120);
 type Error = Box<dyn std::error::Error + Send + Sync>;
 /// A claim as the decision saw it, and the allocation that it gets. Allocations can be large, so they are not copied for each pod.
 pub(super) type Chosen = (Arc<ResourceClaim>, Arc<AllocationResult>);
-/// Like [`Chosen`], with `None` for a claim that is already allocated.
-type Planned = (Arc<ResourceClaim>, Option<Arc<AllocationResult>>);
+
+/// A pending write of one claim for one pod. Kept small, because any number of pods can wait.
+#[derive(Clone)]
+struct Planned {
+    claim: Key,
+    uid: Option<String>,
+    /// The [`fingerprint`] of the allocation that the decision saw.
+    seen: Option<u64>,
+    /// `None` for a claim that is already allocated.
+    new: Option<Arc<AllocationResult>>,
+}
 
 struct Written {
     claim: Key,
@@ -78,7 +88,7 @@ impl Reservations {
         let claims = self.listers.resource_claims.index();
         written.retain(|one| claims.get(&one.claim).is_some_and(|shown| version(&shown) < one.version));
         let planned = planned.values().flatten();
-        let planned = planned.filter_map(|(claim, new)| new.clone().map(|new| (Key::of(claim.as_ref()), new)));
+        let planned = planned.filter_map(|one| one.new.clone().map(|new| (one.claim.clone(), new)));
         planned.chain(written.iter().map(|one| (one.claim.clone(), Arc::clone(&one.allocation)))).collect()
     }
 
@@ -102,8 +112,8 @@ impl Reservations {
     }
 
     pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Chosen>) {
-        let allocated = allocated.iter().map(|claim| (Arc::clone(claim), None));
-        let new = new.map(|(claim, allocation)| (claim, Some(allocation)));
+        let allocated = allocated.iter().map(|claim| Planned::new(claim, None));
+        let new = new.map(|(claim, allocation)| Planned::new(&claim, Some(allocation)));
         self.planned.lock().insert(pod.uid().to_owned(), allocated.chain(new).collect());
     }
 
@@ -114,12 +124,15 @@ impl Reservations {
 
     pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
         let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
-        for (seen, new) in planned {
-            let wanted = new.as_deref().or(allocation(&seen)).ok_or("the claim has no allocation")?;
+        for planned in planned {
             let _slot = self.writes.acquire().await?;
+            // No quota or node limits the number of deleted pods.
+            if self.listers.is_deleted(&pod.pod) {
+                return Err("pod does not exist any more".into());
+            }
             // Boxed, because this future is part of the binding of every pod.
-            let written = Box::pin(self.write_claim(pod, &seen, wanted)).await?;
-            if let Some(allocation) = new {
+            let written = Box::pin(self.write_claim(pod, &planned)).await?;
+            if let Some(allocation) = planned.new {
                 self.written.lock().push(Written { claim: Key::of(&written), version: version(&written), allocation });
             }
         }
@@ -128,7 +141,8 @@ impl Reservations {
     }
 
     pub(super) fn deallocate(&self, claim: &ResourceClaim) -> Step<'static> {
-        let (api, mut claim) = (self.api(claim), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
+        let (api, mut claim) =
+            (self.api(&Key::of(claim)), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
         Box::pin(async move {
             unpack_claim(&mut claim);
             let written = api.replace_status(&claim.name_any(), &PostParams::default(), &claim).await;
@@ -136,24 +150,19 @@ impl Reservations {
         })
     }
 
-    async fn write_claim(
-        &self,
-        pod: &PodInfo,
-        seen: &ResourceClaim,
-        wanted: &AllocationResult,
-    ) -> Result<ResourceClaim, Error> {
-        let (api, name, parameters) = (self.api(seen), seen.name_any(), PostParams::default());
+    async fn write_claim(&self, pod: &PodInfo, planned: &Planned) -> Result<ResourceClaim, Error> {
+        let (api, name, parameters) = (self.api(&planned.claim), &planned.claim.name, PostParams::default());
         for _ in 0..ATTEMPTS_MAX {
-            let mut claim = retry_while_unknown(|| api.get(&name)).await?;
-            if claim.uid() != seen.uid()
+            let mut claim = retry_while_unknown(|| api.get(name)).await?;
+            if claim.uid() != planned.uid
                 || claim.metadata.deletion_timestamp.is_some()
-                || !is_expected(allocation(&claim), allocation(seen), wanted)
+                || !planned.expects(allocation(&claim))
             {
                 return Err(format!("{name} was deleted, allocated or released in the meantime").into());
             }
             if allocation(&claim).is_none() && !claim.finalizers().iter().any(|finalizer| finalizer == FINALIZER) {
                 claim.finalizers_mut().push(FINALIZER.to_owned());
-                claim = match api.replace(&name, &parameters, &claim).await {
+                claim = match api.replace(name, &parameters, &claim).await {
                     Err(kube::Error::Api(status)) if status.code == 409 => continue,
                     outcome => outcome?,
                 };
@@ -162,21 +171,21 @@ impl Reservations {
                 return Ok(claim);
             }
             let status = claim.status.get_or_insert_default();
-            status.allocation.get_or_insert_with(|| AllocationResult {
-                allocation_timestamp: Some(Time(Timestamp::now())),
-                ..wanted.clone()
-            });
+            if let (None, Some(new)) = (&status.allocation, planned.new.as_deref()) {
+                let allocation_timestamp = Some(Time(Timestamp::now()));
+                status.allocation = Some(AllocationResult { allocation_timestamp, ..new.clone() });
+            }
             status.reserved_for.get_or_insert_default().push(consumer(&pod.pod));
-            // The wanted allocation has parameters from the informer.
+            // The new allocation has parameters from the informer.
             unpack_claim(&mut claim);
             // A repeated write conflicts if the first one has taken effect. The next read then shows the reservation.
             match retry_while_unknown(|| self.write_allocation(&claim)).await {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 // Any other error can be the response to a retry, too.
                 Err(error) => {
-                    let stored = retry_while_unknown(|| api.get(&name)).await.ok();
+                    let stored = retry_while_unknown(|| api.get(name)).await.ok();
                     let is_written = |stored: &ResourceClaim| {
-                        is_reserved_for(stored, &pod.pod) && is_expected(allocation(stored), allocation(seen), wanted)
+                        is_reserved_for(stored, &pod.pod) && planned.expects(allocation(stored))
                     };
                     return stored.filter(is_written).ok_or_else(|| error.into());
                 }
@@ -188,7 +197,7 @@ impl Reservations {
 
     /// Writes the status of a claim, and remembers its allocation if the outcome is unknown.
     async fn write_allocation(&self, claim: &ResourceClaim) -> Result<ResourceClaim, kube::Error> {
-        let outcome = self.api(claim).replace_status(&claim.name_any(), &PostParams::default(), claim).await;
+        let outcome = self.api(&Key::of(claim)).replace_status(&claim.name_any(), &PostParams::default(), claim).await;
         if outcome.as_ref().is_err_and(is_outcome_unknown) {
             // The parameters can be large, and are not needed.
             let results = allocation(claim).and_then(|one| one.devices.as_ref()?.results.clone());
@@ -202,21 +211,35 @@ impl Reservations {
         outcome
     }
 
-    fn api(&self, claim: &ResourceClaim) -> Api<ResourceClaim> {
-        Api::namespaced(self.client.clone(), claim.metadata.namespace.as_deref().unwrap_or_default())
+    fn api(&self, claim: &Key) -> Api<ResourceClaim> {
+        Api::namespaced(self.client.clone(), &claim.namespace)
     }
+}
+
+impl Planned {
+    fn new(claim: &ResourceClaim, new: Option<Arc<AllocationResult>>) -> Self {
+        Self { claim: Key::of(claim), uid: claim.uid(), seen: allocation(claim).map(fingerprint), new }
+    }
+
+    /// True if the stored allocation is the one that the decision saw, or the new one, which another member of a gang may have written.
+    fn expects(&self, stored: Option<&AllocationResult>) -> bool {
+        let stored = stored.map(fingerprint);
+        stored == self.seen || self.new.as_deref().is_some_and(|new| stored == Some(fingerprint(new)))
+    }
+}
+
+/// A hash of the devices and nodes of an allocation. The API server can add or drop other fields, and informers pack the parameters.
+fn fingerprint(allocation: &AllocationResult) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for result in allocation.devices.iter().flat_map(|devices| &devices.results).flatten() {
+        (&result.request, &result.driver, &result.pool, &result.device).hash(&mut hasher);
+    }
+    serde_json::to_vec(&allocation.node_selector).expect("a selector has string keys only").hash(&mut hasher);
+    hasher.finish()
 }
 
 fn version(claim: &ResourceClaim) -> Option<u64> {
     claim.metadata.resource_version.as_ref()?.parse().ok()
-}
-
-/// True if a claim has the allocation that the decision saw, or the wanted one, which another member of a gang has written.
-fn is_expected(stored: Option<&AllocationResult>, seen: Option<&AllocationResult>, wanted: &AllocationResult) -> bool {
-    // The API server can add or drop other fields, and informers pack the parameters.
-    let [own, wanted] = [stored, Some(wanted)]
-        .map(|one| one.map(|one| (one.devices.as_ref().map(|devices| &devices.results), &one.node_selector)));
-    stored == seen || own == wanted
 }
 
 #[cfg(test)]
@@ -225,6 +248,8 @@ mod tests {
     use crate::testing::{failure, object, pod};
     use kube::client::Body;
     use serde_json::json;
+
+    const CLAIM_PATH: &str = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
 
     #[tokio::test]
     async fn allocations_are_not_copied_for_each_pod_or_cycle() {
@@ -241,37 +266,72 @@ mod tests {
         assert!(Arc::ptr_eq(&assumed[&Key::new("a", "new")], &chosen));
     }
 
+    /// Returns a claim that is allocated with parameters, as the informer shows it, and a server that has it.
+    fn allocated_claim() -> (Arc<ResourceClaim>, api_client::testing::Server) {
+        let config = json!([{"source": "FromClaim", "opaque": {"driver": "d", "parameters": {"a": 0}}}]);
+        let results = json!([{"request": "r", "driver": "d", "pool": "p", "device": "d"}]);
+        let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": {},
+            "status": {"allocation": {"devices": {"results": results, "config": config}}}});
+        let server = api_client::testing::Server::with([(CLAIM_PATH, claim)]);
+        (Arc::new(object(server.get(CLAIM_PATH).unwrap())), server)
+    }
+
+    #[tokio::test]
+    async fn a_waiting_pod_does_not_keep_its_resource_claims_in_memory() {
+        let ((claim, server), pod) = (allocated_claim(), pod("p"));
+        let reservations = Reservations::new(server.client(), Arc::new(Listers::detached()));
+        reservations.listers.pods.apply((*pod.pod).clone());
+        reservations.reserve(&pod, std::slice::from_ref(&claim), std::iter::empty());
+        assert_eq!(Arc::strong_count(&claim), 1);
+        reservations.write(&pod).await.unwrap();
+        let written: ResourceClaim = object(server.get(CLAIM_PATH).unwrap());
+        assert!(is_reserved_for(&written, &pod.pod));
+        assert_eq!(allocation(&written), allocation(&claim));
+    }
+
+    #[tokio::test]
+    async fn no_claim_is_written_for_a_deleted_pod() {
+        let ((claim, server), pod) = (allocated_claim(), pod("p"));
+        let reservations = Reservations::new(server.client(), Arc::new(Listers::detached()));
+        reservations.reserve(&pod, std::slice::from_ref(&claim), std::iter::empty());
+        assert_eq!(reservations.write(&pod).await.unwrap_err().to_string(), "pod does not exist any more");
+        assert_eq!(object::<ResourceClaim>(server.get(CLAIM_PATH).unwrap()), *claim);
+    }
+
     #[test]
     fn a_claim_may_have_received_the_wanted_allocation_but_no_other() {
         let [wanted, other] = ["wanted", "other"].map(|device| -> AllocationResult {
             object(json!({"devices": {"results": [{"request": "r", "driver": "d", "pool": "p", "device": device}]}}))
         });
-        assert!(is_expected(None, None, &wanted));
-        assert!(is_expected(Some(&wanted), None, &wanted));
-        assert!(!is_expected(Some(&other), None, &wanted));
-        assert!(!is_expected(None, Some(&wanted), &wanted));
+        let pending = Planned::new(&ResourceClaim::default(), Some(Arc::new(wanted.clone())));
+        let allocated = Planned::new(&object(json!({"status": {"allocation": wanted}})), None);
+        let stored = [None, Some(&wanted), Some(&other)];
+        assert_eq!(stored.map(|one| pending.expects(one)), [true, true, false]);
+        assert_eq!(stored.map(|one| allocated.expects(one)), [false, true, false]);
     }
 
     #[tokio::test]
     async fn claims_are_allocated_and_deallocated_with_unpacked_parameters() {
-        let path = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
         let opaque = json!({"driver": "d", "parameters": {"a": 0}});
         let spec = json!({"devices": {"config": [{"opaque": opaque}]}});
         let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": spec});
-        let server = api_client::testing::Server::with([(path, claim)]);
+        let server = api_client::testing::Server::with([(CLAIM_PATH, claim)]);
         let cached = || {
-            let mut claim: ResourceClaim = object(server.get(path).unwrap());
+            let mut claim: ResourceClaim = object(server.get(CLAIM_PATH).unwrap());
             api_client::Cached::trim(&mut claim);
             claim
         };
         let reservations = Reservations::new(server.client(), Arc::new(Listers::detached()));
-        let wanted: AllocationResult = object(json!(cached().spec));
+        let wanted: Arc<AllocationResult> = Arc::new(object(json!(cached().spec)));
         for name in ["first", "second"] {
-            reservations.write_claim(&pod(name), &cached(), &wanted).await.unwrap();
-            assert_eq!(server.get(path).unwrap()["status"]["allocation"]["devices"]["config"][0]["opaque"], opaque);
+            reservations.write_claim(&pod(name), &Planned::new(&cached(), Some(Arc::clone(&wanted)))).await.unwrap();
+            assert_eq!(
+                server.get(CLAIM_PATH).unwrap()["status"]["allocation"]["devices"]["config"][0]["opaque"],
+                opaque
+            );
         }
         assert!(reservations.deallocate(&cached()).await.is_ok());
-        assert_eq!(server.get(path).unwrap()["spec"], spec);
+        assert_eq!(server.get(CLAIM_PATH).unwrap()["spec"], spec);
     }
 
     #[tokio::test(start_paused = true)]
@@ -282,9 +342,8 @@ mod tests {
     }
 
     async fn assert_written_despite(code: u16, message: &'static str) {
-        let path = "/apis/resource.k8s.io/v1/namespaces/a/resourceclaims/c";
         let claim = json!({"metadata": {"namespace": "a", "name": "c"}, "spec": {}});
-        let server = api_client::testing::Server::with([(path, claim)]);
+        let server = api_client::testing::Server::with([(CLAIM_PATH, claim)]);
         let (client, mut is_first) = (server.client(), true);
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let is_lost = request.uri().path().ends_with("/status") && std::mem::take(&mut is_first);
@@ -295,8 +354,8 @@ mod tests {
             }
         });
         let reservations = Reservations::new(Client::new(service, "a"), Arc::new(Listers::detached()));
-        let seen: ResourceClaim = object(server.get(path).unwrap());
-        let written = reservations.write_claim(&pod("p"), &seen, &AllocationResult::default()).await.unwrap();
+        let seen: ResourceClaim = object(server.get(CLAIM_PATH).unwrap());
+        let written = reservations.write_claim(&pod("p"), &Planned::new(&seen, Some(Arc::default()))).await.unwrap();
         assert!(is_reserved_for(&written, &pod("p").pod));
     }
 }

@@ -46,6 +46,7 @@ async fn after_failed_write(code: u16) -> DynamicResources {
     });
     let plugin = DynamicResources(Arc::new(Reservations::new(Client::new(service, "a"), Arc::new(listers))));
     let pod = pod_with_claim("first");
+    plugin.0.listers.pods.apply((*pod.pod).clone());
     plugin.reserve(&pod, "n").unwrap();
     assert!(plugin.pre_bind(&pod, "n").await.is_err());
     plugin.unreserve(&pod, "n");
