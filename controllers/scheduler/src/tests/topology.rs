@@ -116,6 +116,21 @@ fn soft_and_default_constraints_prefer_domains_with_few_pods() {
     assert_eq!(bench.schedule("p label=app:web"), "c");
 }
 
+#[test]
+fn default_constraints_are_ignored_in_a_namespace_with_too_many_selectors() {
+    let nodes = ["a label=kubernetes.io/hostname:a", "c label=kubernetes.io/hostname:c"];
+    let mut bench = Bench::new(&nodes, &["w label=app:web node=a", "r cpu=1 node=c"]);
+    let service = |name: &str, selector: Value| {
+        object(json!({"metadata": {"name": name, "namespace": "a"}, "spec": {"selector": selector}}))
+    };
+    let large = |count: usize| Value::from_iter((0..count).map(|number| (format!("k{number}"), "")));
+    bench.listers.services.apply(service("web", json!({"app": "web"})));
+    bench.listers.services.apply(service("large", large(99_000)));
+    assert_eq!(bench.schedule("p label=app:web"), "c");
+    bench.listers.services.apply(service("further", large(1000)));
+    assert_eq!(bench.schedule("p label=app:web"), "a");
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_a_matching_pod_retries_a_pod_that_waits_for_affinity() {
     let (mut queue, now) = (queue(), Instant::now());

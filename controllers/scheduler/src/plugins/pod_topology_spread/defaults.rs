@@ -7,6 +7,10 @@ use api_client::Key;
 use api_client::selector::{has_all, selector_size, selects_all};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use std::collections::BTreeMap;
+
+/// Maximum number of Services plus selector labels per namespace. The scheduler's only thread scans them for each pod.
+const SERVICES_SIZE_MAX: usize = 100_000;
 
 /// The constraints of kube-scheduler's `defaultingType: System`.
 pub(super) fn system_constraints() -> Vec<TopologySpreadConstraint> {
@@ -19,14 +23,21 @@ pub(super) fn system_constraints() -> Vec<TopologySpreadConstraint> {
     vec![constraint("kubernetes.io/hostname", 3), constraint("topology.kubernetes.io/zone", 5)]
 }
 
-/// Combines the selectors of the pod's controller and Services. `None` if it has neither, or if the result is too large.
+/// Combines the selectors of the pod's controller and Services. `None` if it has neither, if the result is too large,
+/// or if its namespace exceeds [`SERVICES_SIZE_MAX`].
 pub(super) fn selector(pod: &PodInfo, listers: &Listers) -> Option<LabelSelector> {
     let labels = pod.labels()?;
     let mut selector = of_controller(pod, listers).unwrap_or_default();
-    for service in listers.services.index().in_namespace(pod.namespace()) {
-        let Some(wanted) = service.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else { continue };
-        if has_all(Some(labels), wanted.iter()) {
-            selector.match_labels.get_or_insert_default().extend(wanted.clone());
+    let labels_max = SERVICES_SIZE_MAX.checked_sub(listers.services.index().count_in(pod.namespace()))?;
+    let services = listers.services.index().in_namespace(pod.namespace());
+    let selectors = || services.iter().filter_map(|service| service.spec.as_ref()?.selector.as_ref());
+    if selectors().map(BTreeMap::len).sum::<usize>() > labels_max {
+        return None;
+    }
+    for (key, value) in selectors().filter(|wanted| has_all(Some(labels), wanted.iter())).flatten() {
+        let combined = selector.match_labels.get_or_insert_default();
+        if combined.get(key) != Some(value) {
+            combined.insert(key.clone(), value.clone());
         }
     }
     Some(selector).filter(|selector| !selects_all(selector) && selector_size(Some(selector)) <= SELECTOR_SIZE_MAX)
