@@ -1,6 +1,6 @@
 //! The routes of all Services. Resolves conflicts between them and reports the differences after each change. Pure.
 
-use crate::route::{Backend, Frontend, Route};
+use crate::route::{Backend, Frontend, Origin, Route};
 use api_client::Key;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -15,37 +15,37 @@ pub(crate) struct RouteChange {
 
 #[derive(Default)]
 pub(crate) struct Table {
-    frontends: HashMap<Key, Vec<Frontend>>,
+    /// The claims of each Service.
+    frontends: HashMap<Key, Vec<(Frontend, Origin)>>,
     /// Several Services can claim a frontend, since the API server does not allocate external addresses.
-    claims: BTreeMap<Frontend, Vec<(Key, Arc<Route>)>>,
+    /// The claim with the lowest origin and Service key wins.
+    claims: BTreeMap<Frontend, BTreeMap<(Origin, Key), Arc<Route>>>,
     /// The routes at the last call of `take_changes`, for the frontends that were set since then.
     before: BTreeMap<Frontend, Option<Arc<Route>>>,
 }
 
 impl Table {
     /// Replaces the routes of a Service.
-    pub(crate) fn set(&mut self, service: &Key, mut routes: BTreeMap<Frontend, Route>) {
-        let mut affected = self.frontends.remove(service).unwrap_or_default();
-        affected.retain(|frontend| !routes.contains_key(frontend));
-        affected.extend(routes.keys());
-        if !routes.is_empty() {
-            self.frontends.insert(service.clone(), routes.keys().copied().collect());
-        }
-        for frontend in affected {
-            let current = self.get(frontend);
-            let old = self.before.entry(frontend).or_insert(current);
+    pub(crate) fn set(&mut self, service: &Key, routes: BTreeMap<Frontend, Route>) {
+        for (frontend, origin) in self.frontends.remove(service).unwrap_or_default() {
+            self.remember_old_route(frontend);
             let claims = self.claims.entry(frontend).or_default();
-            claims.retain(|(other, _)| other != service);
-            if let Some(mut route) = routes.remove(&frontend) {
-                if let Some(old) = old {
-                    route.backends = keep_positions(&old.backends, &route.backends);
-                    let external = old.external.as_deref().unwrap_or_default();
-                    route.external = route.external.map(|new| keep_positions(external, &new));
-                }
-                claims.push((service.clone(), Arc::new(route)));
-            } else if claims.is_empty() {
+            claims.remove(&(origin, service.clone()));
+            if claims.is_empty() {
                 self.claims.remove(&frontend);
             }
+        }
+        if !routes.is_empty() {
+            let claimed = routes.iter().map(|(frontend, route)| (*frontend, route.origin.clone()));
+            self.frontends.insert(service.clone(), claimed.collect());
+        }
+        for (frontend, mut route) in routes {
+            if let Some(old) = self.remember_old_route(frontend) {
+                route.backends = keep_positions(&old.backends, &route.backends);
+                let external = old.external.as_deref().unwrap_or_default();
+                route.external = route.external.map(|new| keep_positions(external, &new));
+            }
+            self.claims.entry(frontend).or_default().insert((route.origin.clone(), service.clone()), Arc::new(route));
         }
     }
 
@@ -61,8 +61,13 @@ impl Table {
     }
 
     fn get(&self, frontend: Frontend) -> Option<Arc<Route>> {
-        let claims = self.claims.get(&frontend)?.iter();
-        claims.min_by_key(|(service, route)| (&route.origin, service)).map(|(_, route)| Arc::clone(route))
+        self.claims.get(&frontend)?.values().next().cloned()
+    }
+
+    /// Saves and returns the route as of the last `take_changes`. Call this before changing the claims of a frontend.
+    fn remember_old_route(&mut self, frontend: Frontend) -> Option<Arc<Route>> {
+        let current = self.get(frontend);
+        self.before.entry(frontend).or_insert(current).clone()
     }
 }
 
@@ -86,7 +91,7 @@ fn keep_positions(old: &[Backend], new: &[Backend]) -> Vec<Backend> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::{Origin, Protocol};
+    use crate::route::Protocol;
 
     #[test]
     fn an_external_address_cannot_take_over_a_cluster_address() {
@@ -102,5 +107,18 @@ mod tests {
         assert_eq!(set("victim", None), [Some(Origin::ExternalIp)]);
         assert_eq!(set("attacker", None), [None]);
         assert!(table.claims.is_empty() && table.frontends.is_empty());
+    }
+
+    #[test]
+    fn very_many_services_can_claim_one_address() {
+        let frontend = Frontend { address: "192.0.2.1:80".parse().unwrap(), protocol: Protocol::Tcp };
+        let mut table = Table::default();
+        // This takes many minutes if each call reads all claims.
+        for number in (0..100_000).rev() {
+            let route = Route { origin: Origin::ExternalIp, affinity_seconds: Some(number), ..Route::default() };
+            table.set(&Key::new("n", format!("{number:06}")), [(frontend, route)].into());
+        }
+        table.set(&Key::new("n", "000000"), BTreeMap::new());
+        assert_eq!(table.get(frontend).unwrap().affinity_seconds, Some(1));
     }
 }
