@@ -115,7 +115,7 @@ impl ContainerSetup {
     /// Adds the host name, DNS settings, SELinux label, sysctls and privileges to the configuration of a sandbox.
     ///
     /// # Errors
-    /// The host name is too long for the kernel.
+    /// The host name is too long for the kernel, or the DNS settings of the host cannot be read.
     pub async fn sandbox(&self, pod: &Pod, mut sandbox: SandboxConfig) -> Result<SandboxConfig, String> {
         sandbox.hostname = network::hostname(pod, sandbox.hostname, &self.settings.cluster_domain)?;
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
@@ -124,8 +124,8 @@ impl ContainerSetup {
         sandbox.run_as_group = context.and_then(|context| context.run_as_group);
         sandbox.selinux = context.and_then(|context| context.se_linux_options.clone()).map(security::selinux);
         sandbox.sysctls = sysctls.map(|one| (with_dots(&one.name), one.value.clone())).collect();
-        let hosts = network::RESOLVER_FILES.map(|path| std::fs::read_to_string(path).unwrap_or_default());
-        sandbox.dns = network::dns(pod, &self.settings, network::with_reachable_server(&hosts));
+        let host = network::with_reachable_server(network::RESOLVER_FILES, read_resolver_file)?;
+        sandbox.dns = network::dns(pod, &self.settings, &host);
         // The runtime allows a privileged container, also an init container, only in a privileged sandbox.
         let spec = pod.spec.iter();
         let mut containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
@@ -319,6 +319,17 @@ fn file_mount(path: &str, file: &Path) -> Mount {
     Mount { container_path: path.to_owned(), host_path: file.to_string_lossy().into_owned(), ..Mount::default() }
 }
 
+/// Reads one of [`network::RESOLVER_FILES`]. A missing file counts as empty. Other errors are returned, because a pod would keep the
+/// incomplete settings until it ends.
+fn read_resolver_file(path: &str) -> Result<String, String> {
+    match fs::read(path) {
+        // Comments can have another encoding.
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(format!("failed to read {path}: {error}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -432,5 +443,15 @@ mod tests {
         let container = json!({"name": "c", "image": "web", "securityContext": {"runAsNonRoot": true}});
         let image = Image { id: "sha256:1".to_owned(), uid: Some(1000), ..Image::default() };
         assert_eq!(configure(root.path(), container, &image, Vec::new()).await.unwrap().image, "sha256:1");
+    }
+
+    #[test]
+    fn only_a_missing_resolver_file_counts_as_empty() {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |name: &str| read_resolver_file(folder.path().join(name).to_str().unwrap());
+        fs::write(folder.path().join("latin"), b"# B\xfcro\nnameserver 192.0.2.1\n").unwrap();
+        assert!(read("latin").unwrap().ends_with("nameserver 192.0.2.1\n"));
+        assert_eq!(read("missing").unwrap(), "");
+        assert!(read(".").unwrap_err().starts_with("failed to read "));
     }
 }

@@ -52,9 +52,18 @@ impl Forwarder {
         forwarder
     }
 
-    /// Reads the machine's name servers.
+    /// Reads the machine's name servers. The previous ones stay in use if the file cannot be read, or is missing while it is replaced.
     pub(crate) async fn reload(&self, options: &Options) {
-        let text = tokio::fs::read_to_string(&options.resolv_conf).await.unwrap_or_default();
+        let bytes = match tokio::fs::read(&options.resolv_conf).await {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => {
+                let file = options.resolv_conf.display();
+                return tracing::warn!(%file, %error, "failed to read the name servers; using the previous ones");
+            }
+        };
+        // Comments can have another encoding.
+        let text = String::from_utf8_lossy(&bytes);
         let servers = text.lines().filter_map(|line| line.strip_prefix("nameserver")?.split_whitespace().next());
         let addresses: Vec<_> = servers.filter_map(parse_server).filter(|server| *server != options.listen).collect();
         if self.of_machine.read().iter().map(|server| &server.address).ne(&addresses) {
@@ -174,4 +183,34 @@ fn parse_settings(settings: &ConfigMap) -> Result<BTreeMap<String, Arc<[Server]>
 
 fn parse_server(text: &str) -> Option<SocketAddr> {
     text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, PORT))).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn servers_after_reload(forwarder: &Forwarder, resolv_conf: &std::path::Path) -> Vec<String> {
+        let options = Options { resolv_conf: resolv_conf.into(), ..crate::tests::options(([0; 4], 0).into(), "local") };
+        forwarder.reload(&options).await;
+        forwarder.servers("example.org").iter().map(|server| server.address.to_string()).collect()
+    }
+
+    #[tokio::test]
+    async fn a_comment_in_another_encoding_does_not_hide_the_name_servers() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"# B\xfcro\nnameserver 192.0.2.1\n").unwrap();
+        assert_eq!(servers_after_reload(&Forwarder::default(), file.path()).await, ["192.0.2.1:53"]);
+    }
+
+    #[tokio::test]
+    async fn the_name_servers_are_kept_while_their_file_cannot_be_read() {
+        let (forwarder, folder) = (Forwarder::default(), tempfile::tempdir().unwrap());
+        let (file, missing) = (folder.path().join("resolv.conf"), folder.path().join("missing"));
+        std::fs::write(&file, "nameserver 192.0.2.1\n").unwrap();
+        for path in [&file, folder.path(), &missing] {
+            assert_eq!(servers_after_reload(&forwarder, path).await, ["192.0.2.1:53"], "{path:?}");
+        }
+        std::fs::write(&file, "").unwrap();
+        assert!(servers_after_reload(&forwarder, &file).await.is_empty());
+    }
 }

@@ -38,7 +38,7 @@ fn cluster() -> (Informers, Resolver) {
     (informers, Resolver::new(zone, forwarder))
 }
 
-fn options(listen: SocketAddr, domain: &str) -> Options {
+pub(crate) fn options(listen: SocketAddr, domain: &str) -> Options {
     Options { listen, domain: domain.to_owned(), resolv_conf: "/dev/null".into() }
 }
 

@@ -19,11 +19,18 @@ const DOMAIN_BYTES_MAX: usize = 253;
 /// the first file, is a loopback address that pods cannot reach.
 pub const RESOLVER_FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
-/// Selects the first text with a name server that pods can reach, or else the first one.
-pub fn with_reachable_server(texts: &[String]) -> &str {
+/// Returns the content of the first file with a name server that pods can reach. Falls back to `files[0]`.
+///
+/// # Errors
+/// A file that is needed cannot be read.
+pub fn with_reachable_server<E>(files: [&str; 2], read: impl Fn(&str) -> Result<String, E>) -> Result<String, E> {
     let is_loopback = |server: &String| server.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let found = texts.iter().find(|text| parse(text).servers.iter().any(|server| !is_loopback(server)));
-    found.or(texts.first()).map_or("", String::as_str)
+    let has_reachable_server = |text: &String| parse(text).servers.iter().any(|server| !is_loopback(server));
+    let first = read(files[0])?;
+    if has_reachable_server(&first) {
+        return Ok(first);
+    }
+    Ok(Some(read(files[1])?).filter(has_reachable_server).unwrap_or(first))
 }
 
 /// The DNS settings of a pod, before [`apply_limits`]. `host` is the content of the host's `resolv.conf`.
@@ -224,11 +231,14 @@ mod tests {
     fn a_local_resolver_of_the_host_is_not_used_in_pods() {
         let server = |address: &str| format!("nameserver {address}\noptions edns0\n");
         let (local, other, none) = (server("127.0.0.53"), server("192.0.2.1"), String::new());
+        let read = |file: &str| if file == "unreadable" { Err(()) } else { Ok(file.to_owned()) };
         for (files, wanted) in
             [([&local, &other], &other), ([&other, &local], &other), ([&local, &none], &local), ([&none, &none], &none)]
         {
-            assert_eq!(with_reachable_server(&files.map(String::clone)), wanted);
+            assert_eq!(with_reachable_server(files.map(String::as_str), read).as_ref(), Ok(wanted));
         }
+        assert_eq!(with_reachable_server([&other, "unreadable"], read).as_ref(), Ok(&other));
+        assert_eq!(with_reachable_server([&local, "unreadable"], read), Err(()));
     }
 
     #[test]
