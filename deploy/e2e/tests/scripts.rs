@@ -320,14 +320,10 @@ fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Res
     Ok(())
 }
 
-#[test]
-fn the_summary_of_tests_is_printed_when_one_fails() -> Result<()> {
+/// Runs `deploy/test` with these lines of shell as cargo.
+fn run_tests(cargo: &str) -> Result<Output> {
     let programs = Programs::new()?;
-    let tests = "test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.00s
----- a_test stdout ----
-the cause
-test result: FAILED. 3 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s";
-    programs.add("cargo", &format!("[ \"$1\" = test ] || exit 0\necho '{tests}'\nexit 101"))?;
+    programs.add("cargo", cargo)?;
     let kubectl = programs.add("kubectl", "echo '{}'")?;
     // With these, the script does not install packages or compile RocksDB.
     programs.add("dpkg-query", "echo 'install ok installed'")?;
@@ -338,11 +334,44 @@ test result: FAILED. 3 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; 
     fs::write(rocksdb.join("librocksdb.a"), "")?;
     let mut script = programs.script("test");
     script.env("RAFTSMAN_KUBECTL_1_27", &kubectl).env("RAFTSMAN_KUBECTL_1_37", &kubectl);
-    let output = script.output()?;
+    Ok(script.output()?)
+}
+
+#[test]
+fn the_summary_of_tests_is_printed_when_one_fails() -> Result<()> {
+    let tests = "test result: ok. 2 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.00s
+---- a_test stdout ----
+the cause
+test result: FAILED. 3 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s";
+    let output = run_tests(&format!("[ \"$1\" = test ] || exit 0\necho '{tests}'\nexit 101"))?;
     let text = text(&output);
     ensure!(text.contains("\n5 passed, 1 failed, 1 skipped\n"), "{text}");
     ensure!(text.matches("\nthe cause\n").count() == 2, "the failure is not repeated at the end: {text}");
     ensure!(!output.status.success(), "the script succeeded although a test failed");
+    Ok(())
+}
+
+#[test]
+fn simulation_and_checks_run_beside_the_tests_and_their_failures_count() -> Result<()> {
+    for (failing, summary) in [
+        ("none", "verify: passed\nsimulation: passed"),
+        ("run", "verify: passed\nsimulation: failed"),
+        ("xtask", "verify: failed\nsimulation: passed"),
+    ] {
+        // The tests pass only if the last step in the background starts before they end.
+        let cargo = format!(
+            r#"touch "$RAFTSMAN_CACHE/$1"
+echo "output of $1"
+[ "$1" != {failing} ] || exit 1
+[ "$1" = test ] || exit 0
+timeout 120 sh -c 'until [ -e "$RAFTSMAN_CACHE/xtask" ]; do sleep 0.1; done' && echo 'test result: ok. 2 passed; 0 failed; 0 ignored'"#
+        );
+        let output = run_tests(&cargo)?;
+        let text = text(&output);
+        ensure!(text.contains("\noutput of run\noutput of xtask\n"), "{text}");
+        ensure!(text.contains(&format!("\n{summary}\n2 passed, 0 failed, 0 skipped\n")), "{text}");
+        ensure!(output.status.success() == (failing == "none"), "{failing}: {text}");
+    }
     Ok(())
 }
 
