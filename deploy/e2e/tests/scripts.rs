@@ -324,6 +324,8 @@ fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Res
 fn run_tests(cargo: &str) -> Result<Output> {
     let programs = Programs::new()?;
     programs.add("cargo", cargo)?;
+    // With the real program, a busy machine could delay the steps in the background without limit.
+    programs.add("chrt", "shift 2; exec \"$@\"")?;
     let kubectl = programs.add("kubectl", "echo '{}'")?;
     // With these, the script does not install packages or compile RocksDB.
     programs.add("dpkg-query", "echo 'install ok installed'")?;
