@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// Annotation with the time, in RFC 3339.
 pub(crate) const LAST_CHANGE: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// Times of changes as of the last reconciliation of each Service. Deleted Services are forgotten, and only pods that can be
-/// endpoints are kept, so that it grows no faster than the stored endpoints.
+/// Times of changes as of the last reconciliation of each Service. To limit the memory, deleted Services are forgotten, and only
+/// pods that have an address and have not finished are kept.
 #[derive(Default)]
 pub(crate) struct Tracker(Mutex<HashMap<Key, Seen>>);
 

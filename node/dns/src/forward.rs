@@ -52,7 +52,7 @@ impl Forwarder {
         forwarder
     }
 
-    /// Reads the machine's name servers. The previous ones stay in use if the file cannot be read, or is missing while it is replaced.
+    /// Reads the machine's name servers. The previous ones stay in use if the file is missing or cannot be read.
     pub(crate) async fn reload(&self, options: &Options) {
         let bytes = match tokio::fs::read(&options.resolv_conf).await {
             Ok(bytes) => bytes,

@@ -113,7 +113,7 @@ mod tests {
     fn very_many_services_can_claim_one_address() {
         let frontend = Frontend { address: "192.0.2.1:80".parse().unwrap(), protocol: Protocol::Tcp };
         let mut table = Table::default();
-        // This takes many minutes if each call reads all claims.
+        // This takes quadratic time if each call reads all claims.
         for number in (0..100_000).rev() {
             let route = Route { origin: Origin::ExternalIp, affinity_seconds: Some(number), ..Route::default() };
             table.set(&Key::new("n", format!("{number:06}")), [(frontend, route)].into());
