@@ -10,6 +10,11 @@ pub struct Url {
     /// Escaped.
     pub path: String,
     pub query: String,
+    /// This and the next two fields only matter for equality.
+    user: String,
+    /// The text after a scheme that no slash follows, as in `mailto:a@b`.
+    opaque: String,
+    fragment: String,
 }
 
 impl Url {
@@ -23,7 +28,8 @@ impl Url {
         Self::parse_request(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         let url = Self::split(rest, false).map_err(|cause| parse_error(rest, &cause))?;
-        unescape(fragment).map(|_| url).map_err(|cause| parse_error(text, &cause))
+        unescape(fragment).map_err(|cause| parse_error(text, &cause))?;
+        Ok(Self { fragment: fragment.to_owned(), ..url })
     }
 
     fn split(text: &str, is_request: bool) -> Result<Self, String> {
@@ -49,11 +55,14 @@ impl Url {
             return Err("net/url: invalid userinfo".to_owned());
         }
         unescape(user)?;
-        Ok(Self { scheme, host, path: escape(path)?, query: query.to_owned() })
+        let opaque = if rest.starts_with('/') { "" } else { rest };
+        let [query, user, opaque] = [query, user, opaque].map(str::to_owned);
+        Ok(Self { scheme, host, path: escape(path)?, query, user, opaque, fragment: String::new() })
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
+        let Self { scheme, host, path, query, user, opaque, fragment } = self;
+        [scheme, host, path, query, user, opaque, fragment].map(String::len).iter().sum()
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) const TABLE: Table = &[
     ("isURL(string) bool", |a| Ok(Url::parse_request(a.str(0)?).is_ok().into())),
     ("URL.getScheme() string", |a| Ok(Val::string(&url(a)?.scheme))),
     ("URL.getHost() string", |a| Ok(Val::string(&url(a)?.host))),
-    ("URL.getHostname() string", |a| Ok(Val::string(split_port(&url(a)?.host).0.trim_matches(['[', ']'])))),
+    ("URL.getHostname() string", |a| Ok(Val::string(without_brackets(split_port(&url(a)?.host).0)))),
     ("URL.getPort() string", |a| Ok(Val::string(split_port(&url(a)?.host).1))),
     ("URL.getEscapedPath() string", |a| Ok(Val::string(&url(a)?.path))),
     ("URL.getQuery() {string}", query),
@@ -28,6 +28,10 @@ fn url<'c>(a: &Args<'c, '_>) -> Outcome<&'c Url> {
 
 fn split_port(host: &str) -> (&str, &str) {
     host.rsplit_once(':').filter(|_| !host.ends_with(']')).unwrap_or((host, ""))
+}
+
+fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
 
 fn query<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
