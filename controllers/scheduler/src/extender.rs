@@ -50,7 +50,10 @@ impl Extender {
 
     pub(crate) fn is_interested(&self, pod: &PodInfo) -> bool {
         let managed = &self.settings.managed_resources;
-        managed.is_empty() || managed.iter().any(|resource| pod.requests.get(&resource.name) > 0)
+        // As in kube-scheduler, an amount of zero counts.
+        let containers = pod.spec().containers.iter().chain(pod.spec().init_containers.iter().flatten());
+        let lists = containers.filter_map(|one| one.resources.as_ref()).flat_map(|one| [&one.requests, &one.limits]);
+        managed.is_empty() || lists.flatten().any(|list| managed.iter().any(|one| list.contains_key(&one.name)))
     }
 
     /// Removes the nodes that the extender rejects. It cannot add nodes.
@@ -215,4 +218,24 @@ fn items(list: &Value) -> &[Value] {
 
 fn shortened(message: &str) -> String {
     message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::object;
+
+    #[tokio::test]
+    async fn an_extender_is_called_for_pods_that_name_a_managed_resource() {
+        let settings = object(json!({"managedResources": [{"name": "example.com/gpu"}]}));
+        let client = api_client::testing::Server::default().client();
+        let extender = Extender { settings, client, timeout: DEFAULT_TIMEOUT };
+        for (name, amount, wanted) in
+            [("example.com/gpu", "1", true), ("example.com/gpu", "0", true), ("cpu", "1", false)]
+        {
+            let container = json!({"name": "c", "resources": {"requests": {name: amount}}});
+            let pod = PodInfo::new(Arc::new(object(json!({"metadata": {}, "spec": {"containers": [container]}}))));
+            assert_eq!(extender.is_interested(&pod), wanted, "{name}: {amount}");
+        }
+    }
 }

@@ -18,6 +18,8 @@ pub enum Map<'a> {
     Json(&'a serde_json::Map<String, Value>, &'a Type),
     /// The entries, sorted by key, and [`Val::depth`].
     Built(Rc<Vec<(Val<'a>, Val<'a>)>>, usize),
+    /// As `Built`; see [`Val::map_with_empty_default`].
+    WithDefault(Rc<Vec<(Val<'a>, Val<'a>)>>, usize),
 }
 
 /// A value as a key of a map. Equal numbers of different types are the same key.
@@ -36,7 +38,22 @@ impl<'a> Val<'a> {
 
     /// # Errors
     /// A key is repeated, or is no boolean, integer or string.
-    pub fn map(mut entries: Vec<(Self, Self)>) -> Result<Self, EvalError> {
+    pub fn map(entries: Vec<(Self, Self)>) -> Result<Self, EvalError> {
+        Self::sorted_map(entries, Map::Built)
+    }
+
+    /// As [`Self::map`], but the selection of a missing key returns an empty map. `in`, `size` and loops see only the entries.
+    ///
+    /// # Errors
+    /// As [`Self::map`].
+    pub fn map_with_empty_default(entries: Vec<(Self, Self)>) -> Result<Self, EvalError> {
+        Self::sorted_map(entries, Map::WithDefault)
+    }
+
+    fn sorted_map(
+        mut entries: Vec<(Self, Self)>,
+        variant: impl FnOnce(Rc<Vec<(Self, Self)>>, usize) -> Map<'a>,
+    ) -> Result<Self, EvalError> {
         if entries.iter().any(|(key, _)| key.key().is_none()) {
             return Err(failed("unsupported key type"));
         }
@@ -45,7 +62,7 @@ impl<'a> Val<'a> {
             return Err(failed(format!("insert failed: key {} already exists", pair[0].0.shown_key())));
         }
         let depth = 1 + entries.iter().map(|(_, value)| value.depth()).max().unwrap_or(0);
-        Ok(Self::Map(Map::Built(Rc::new(entries), depth)))
+        Ok(Self::Map(variant(Rc::new(entries), depth)))
     }
 
     pub(super) fn key(&self) -> Option<Key<'_>> {
@@ -112,7 +129,7 @@ impl<'a> Map<'a> {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Json(fields, _) => fields.len(),
-            Self::Built(entries, _) => entries.len(),
+            Self::Built(entries, _) | Self::WithDefault(entries, _) => entries.len(),
         }
     }
 
@@ -127,6 +144,11 @@ impl<'a> Map<'a> {
         }
     }
 
+    /// The result of selecting a missing key, if that is no error.
+    pub(super) fn default_value(&self) -> Option<Val<'a>> {
+        matches!(self, Self::WithDefault(..)).then(|| Val::Map(Self::Built(Rc::default(), 1)))
+    }
+
     pub(super) fn get(&self, key: &Val<'_>, meter: &Meter) -> Outcome<Option<Val<'a>>> {
         meter.scan(key.as_str().map_or(0, str::len))?;
         match *self {
@@ -134,7 +156,7 @@ impl<'a> Map<'a> {
                 let found = key.as_str().and_then(|name| fields.get_key_value(name));
                 found.map(|(name, value)| Val::read(value, value_type(of, name), meter)).transpose()
             }
-            Self::Built(ref entries, _) => {
+            Self::Built(ref entries, _) | Self::WithDefault(ref entries, _) => {
                 Ok(entries.binary_search_by(|(own, _)| own.key().cmp(&key.key())).ok().map(|at| entries[at].1.clone()))
             }
         }
@@ -147,7 +169,9 @@ impl<'a> Map<'a> {
                     .iter()
                     .map(move |(name, value)| Ok((Val::Str(name), Val::read(value, value_type(of, name), meter)?))),
             ),
-            Self::Built(ref entries, _) => Box::new(entries.iter().cloned().map(Ok)),
+            Self::Built(ref entries, _) | Self::WithDefault(ref entries, _) => {
+                Box::new(entries.iter().cloned().map(Ok))
+            }
         }
     }
 }

@@ -149,7 +149,7 @@ impl<'a> Machine<'_, 'a> {
 
     fn find(&self, operand: &Val<'a>, key: &Val<'a>) -> Outcome<Option<Val<'a>>> {
         match (operand, key.key(), self.host) {
-            (Val::Map(map), ..) => map.select(key, self.meter),
+            (Val::Map(map), ..) => Ok(map.select(key, self.meter)?.or_else(|| map.default_value())),
             (Val::List(list), Some(Key::Number(index)), _) => {
                 let index = usize::try_from(index).ok().filter(|index| *index < list.len());
                 index.map(|index| list.at(index, self.meter)).transpose()

@@ -165,7 +165,7 @@ impl DynamicResources {
                 return Err("resourceclaim in use".to_owned());
             } else if allocation(&claim).is_some() {
                 state.allocated.push(claim);
-            } else if let Some(chosen) = assumed.get(&key) {
+            } else if let Some(chosen) = assumed.get(&(key.clone(), claim.metadata.uid.clone())) {
                 // A member of a gang cannot wait for the allocation: it is written only after the whole gang is placed.
                 if group_of(&pod.pod).is_none() {
                     return Err(format!("resource claim {key} is in the process of being allocated"));

@@ -27,8 +27,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two checks of the claims.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time between two checks. Thousands of pods can wait for hundreds of claims each.
+const POLL_INTERVAL_PER_CLAIM: Duration = Duration::from_millis(100);
 /// Prefers the nodes with the most storage, as in kube-scheduler.
 const DEFAULT_SHAPE: &[CurvePoint] =
     &[CurvePoint { utilization: 0, score: 10 }, CurvePoint { utilization: 100, score: 0 }];
@@ -241,7 +241,8 @@ impl Shared {
             if self.listers.is_deleted(pod) {
                 return Err("pod does not exist any more".to_owned());
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let claims = waiting.len().try_into().unwrap_or(u32::MAX);
+            tokio::time::sleep(POLL_INTERVAL_PER_CLAIM.saturating_mul(claims)).await;
         }
     }
 
@@ -293,4 +294,25 @@ impl Shared {
 /// The resourceVersion as a number, which grows with each write.
 fn version_of(claim: &PersistentVolumeClaim) -> u64 {
     claim.metadata.resource_version.as_ref().and_then(|version| version.parse().ok()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{object, pod};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_with_many_claims_checks_them_less_often() {
+        let shared = Shared::new(api_client::testing::Server::default().client(), Arc::new(Listers::detached()));
+        shared.listers.claims.apply(object(json!({"metadata": {"namespace": "a", "name": "c"}})));
+        let (pod, began) = (pod("p"), tokio::time::Instant::now());
+        shared.listers.pods.apply((*pod.pod).clone());
+        let waiting = vec![(Key::new("a", "c"), 0, false); 200];
+        let deletion = async {
+            tokio::task::yield_now().await;
+            shared.listers.claims.delete(&Key::new("a", "c"));
+        };
+        assert!(tokio::join!(shared.wait(&pod.pod, "n", &waiting), deletion).0.is_err());
+        assert_eq!(began.elapsed().as_secs(), 20);
+    }
 }

@@ -253,3 +253,48 @@ fn an_alternative_is_skipped_if_later_requests_would_exceed_the_limit_of_the_cla
     let claim = json!({"requests": [{"name": "r", "firstAvailable": alternatives}, request("s", json!({"count": 2}))]});
     assert_eq!(bench([devices(&[1; 64]), devices(&[])], &claim).schedule(POD), "a");
 }
+
+#[test]
+fn a_missing_domain_is_an_empty_map_but_no_key_of_the_device() {
+    let other = json!([{"name": "0", "attributes": {"other.io/bus": {"int": 1}}}]);
+    for (expression, feasible) in [
+        ("'d.io' in device.attributes && device.attributes['d.io'].bus == 1", "a"),
+        ("['d.io'].exists(domain, domain in device.attributes)", "a"),
+        ("device.attributes.exists(domain, domain in ['other.io'])", "b"),
+        ("has(device.capacity[device.driver].memory)", "a"),
+        ("device.attributes['x.io'] == {} && device.attributes.size() == 1", "a b"),
+    ] {
+        let claim = json!({"requests": [request("r", select(expression))]});
+        assert_eq!(bench([devices(&[1]), other.clone()], &claim).feasible(POD), feasible, "{expression}");
+    }
+}
+
+#[test]
+fn an_attribute_with_its_domain_overrides_the_same_name_without_one() {
+    let attributes = json!({"a": {"int": 1}, "d.io/a": {"int": 2}, "d.io/z": {"int": 2}, "z": {"int": 1}});
+    let claim = json!({"requests": [request("r", select("device.attributes['d.io'] == {'a': 2, 'z': 2}"))]});
+    assert_eq!(bench([json!([{"name": "0", "attributes": attributes}]), devices(&[1])], &claim).feasible(POD), "a");
+}
+
+#[test]
+fn the_counters_of_devices_count_for_the_limit_of_a_search() {
+    let counters: serde_json::Map<_, _> = (0..32).map(|name| (name.to_string(), json!({"value": "1"}))).collect();
+    let device = |name: usize| json!({"name": name.to_string(), "consumesCounters": [{"counterSet": "many", "counters": counters}]});
+    let mut bench = bench([devices(&[]), devices(&[])], &json!({"requests": [request("r", json!({"count": 2}))]}));
+    let spec = json!({"driver": "d.io", "nodeName": "a", "pool": {"name": "a", "resourceSliceCount": 1},
+        "devices": (0..200).map(device).collect::<Value>(), "sharedCounters": [{"name": "many", "counters": counters}]});
+    bench.listers.resource_slices.apply(object(json!({"metadata": {"name": "a"}, "spec": spec})));
+    let message = bench.schedule(POD);
+    assert!(message.contains("1 timed out trying to allocate devices"), "{message}");
+}
+
+#[test]
+fn a_new_claim_does_not_get_the_planned_allocation_of_a_deleted_one_with_its_name() {
+    let mut bench = bench([devices(&[1]), devices(&[2])], &json!({"requests": [request("r", json!({}))]}));
+    bench.profiles[0].reserve(&pod(POD), "a").unwrap();
+    let spec = json!({"devices": {"requests": [request("r", select("device.attributes['d.io'].bus == 2"))]}});
+    let metadata = json!({"name": "first", "namespace": "a", "uid": "new"});
+    bench.listers.resource_claims.apply(object(json!({"metadata": metadata, "spec": spec})));
+    // A second pod with the same claim. Only members of a gang use a planned allocation.
+    assert_eq!(bench.feasible(&format!(r#"q{} spec={{"schedulingGroup":{{"podGroupName":"g"}}}}"#, &POD[1..])), "b");
+}

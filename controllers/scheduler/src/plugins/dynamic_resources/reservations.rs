@@ -44,6 +44,7 @@ struct Planned {
 
 struct Written {
     claim: Key,
+    uid: Option<String>,
     version: Option<u64>,
     allocation: Arc<AllocationResult>,
 }
@@ -82,14 +83,16 @@ impl Reservations {
         }
     }
 
-    /// The allocations that the informer may not show yet.
-    pub(super) fn assumed(&self) -> HashMap<Key, Arc<AllocationResult>> {
+    /// The allocations that the informer may not show yet, by key and uid of their claim. The uid distinguishes a recreated claim.
+    pub(super) fn assumed(&self) -> HashMap<(Key, Option<String>), Arc<AllocationResult>> {
         let (planned, mut written) = (self.planned.lock(), self.written.lock());
         let claims = self.listers.resource_claims.index();
         written.retain(|one| claims.get(&one.claim).is_some_and(|shown| version(&shown) < one.version));
         let planned = planned.values().flatten();
-        let planned = planned.filter_map(|one| one.new.clone().map(|new| (one.claim.clone(), new)));
-        planned.chain(written.iter().map(|one| (one.claim.clone(), Arc::clone(&one.allocation)))).collect()
+        let planned = planned.filter_map(|one| one.new.clone().map(|new| ((one.claim.clone(), one.uid.clone()), new)));
+        planned
+            .chain(written.iter().map(|one| ((one.claim.clone(), one.uid.clone()), Arc::clone(&one.allocation))))
+            .collect()
     }
 
     /// The allocations that other claims can still get through a late write. Call this before the informer is read.
@@ -133,7 +136,12 @@ impl Reservations {
             // Boxed, because this future is part of the binding of every pod.
             let written = Box::pin(self.write_claim(pod, &planned)).await?;
             if let Some(allocation) = planned.new {
-                self.written.lock().push(Written { claim: Key::of(&written), version: version(&written), allocation });
+                self.written.lock().push(Written {
+                    claim: planned.claim,
+                    uid: planned.uid,
+                    version: version(&written),
+                    allocation,
+                });
             }
         }
         self.unreserve(pod);
@@ -263,7 +271,7 @@ mod tests {
         reservations.reserve(&pod("p"), &[claim("old", json!({"allocation": {}}))], new);
         let assumed = reservations.assumed();
         assert_eq!(assumed.len(), 1);
-        assert!(Arc::ptr_eq(&assumed[&Key::new("a", "new")], &chosen));
+        assert!(Arc::ptr_eq(&assumed[&(Key::new("a", "new"), None)], &chosen));
     }
 
     /// Returns a claim that is allocated with parameters, as the informer shows it, and a server that has it.

@@ -3,6 +3,7 @@
 use super::State;
 use super::inventory::{CounterId, Inventory, Offer};
 use super::request::Request;
+use super::selector::Selector;
 use crate::framework::Rejection;
 use api_client::Key;
 use api_client::devices::{rule_selects, tolerates};
@@ -134,6 +135,7 @@ impl<'a> Search<'a> {
             if index + count > candidates.len() || !self.fits(request, offer)? {
                 continue;
             }
+            self.charge(offer.device.consumes_counters.iter().flatten().map(|set| set.counters.len()).sum())?;
             self.chosen.push((request, offer));
             if self.consume(request, offer, 1) && self.choose(position, request, &candidates[index + 1..], count - 1)? {
                 return Ok(true);
@@ -165,7 +167,7 @@ impl<'a> Search<'a> {
 
     fn matches(&mut self, request: &Request, offer: &Offer) -> Result<bool, Rejection> {
         for (position, selector) in request.selectors.iter().enumerate() {
-            self.charge(selector.steps())?;
+            self.charge(Selector::STEPS)?;
             match selector.matches(offer, &self.state.limits.cel) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),

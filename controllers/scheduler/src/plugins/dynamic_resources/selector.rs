@@ -18,9 +18,6 @@ pub(super) struct Compiler {
 #[derive(Debug)]
 pub(super) struct Selector {
     program: Program,
-    /// The texts after `[` in the expression. A domain that a device lacks is an empty map and no error, so these are added to
-    /// each device. A domain that the expression computes must exist.
-    domains: Vec<String>,
 }
 
 impl Default for Compiler {
@@ -36,16 +33,13 @@ impl Compiler {
             return Err(format!("the selectors of the pod's claims have more than {SELECTOR_BYTES_MAX} bytes"));
         }
         let program = Program::compile_device_selector(expression, &mut self.allowance)?;
-        let domains = expression.split('[').skip(1).filter_map(|rest| rest.split(['"', '\'']).nth(1));
-        Ok(Selector { program, domains: domains.map(str::to_owned).collect() })
+        Ok(Selector { program })
     }
 }
 
 impl Selector {
     /// Steps that an evaluation takes besides its CEL cost.
-    pub(super) fn steps(&self) -> usize {
-        10 + self.domains.len()
-    }
+    pub(super) const STEPS: usize = 10;
 
     pub(super) fn matches(&self, Offer { slice, device, .. }: &Offer, budget: &Budget) -> Result<bool, EvalError> {
         let attributes = device.attributes.iter().flatten().filter_map(|(name, one)| Some((name, value(one)?)));
@@ -57,29 +51,30 @@ impl Selector {
         let device = Val::map(vec![
             (Val::Str("driver"), Val::Str(&slice.driver)),
             (Val::Str("allowMultipleAllocations"), Val::Bool(device.allow_multiple_allocations == Some(true))),
-            (Val::Str("attributes"), self.by_domain(&slice.driver, attributes)?),
-            (Val::Str("capacity"), self.by_domain(&slice.driver, capacity)?),
+            (Val::Str("attributes"), by_domain(&slice.driver, attributes)?),
+            (Val::Str("capacity"), by_domain(&slice.driver, capacity)?),
         ])?;
         self.program
             .eval(&[device], budget)?
             .as_bool()
             .ok_or_else(|| EvalError::Failed("the result is not a bool".to_owned()))
     }
+}
 
-    fn by_domain<'a>(
-        &'a self,
-        driver: &'a str,
-        values: impl Iterator<Item = (&'a String, Val<'a>)>,
-    ) -> Result<Val<'a>, EvalError> {
-        let mut domains: BTreeMap<&str, Vec<_>> =
-            self.domains.iter().map(|domain| (domain.as_str(), Vec::new())).collect();
-        for (name, value) in values {
-            let (domain, name) = name.split_once('/').unwrap_or((driver, name));
-            domains.entry(domain).or_default().push((Val::Str(name), value));
+/// Groups the attributes or capacities of a device. `NAME` means `DRIVER/NAME`; if both exist, the second one wins.
+fn by_domain<'a>(driver: &'a str, values: impl Iterator<Item = (&'a String, Val<'a>)>) -> Result<Val<'a>, EvalError> {
+    let mut domains: BTreeMap<&str, BTreeMap<&str, Val<'a>>> = BTreeMap::new();
+    for (name, value) in values {
+        match name.split_once('/') {
+            Some((domain, name)) => _ = domains.entry(domain).or_default().insert(name, value),
+            None => _ = domains.entry(driver).or_default().entry(name).or_insert(value),
         }
-        let entries = domains.into_iter().map(|(domain, entries)| Ok((Val::Str(domain), Val::map(entries)?)));
-        Val::map(entries.collect::<Result<_, EvalError>>()?)
     }
+    let entries = domains.into_iter().map(|(domain, values)| {
+        let values = values.into_iter().map(|(name, value)| (Val::Str(name), value));
+        Ok((Val::Str(domain), Val::map(values.collect())?))
+    });
+    Val::map_with_empty_default(entries.collect::<Result<_, EvalError>>()?)
 }
 
 fn value(attribute: &DeviceAttribute) -> Option<Val<'_>> {
