@@ -122,12 +122,17 @@ impl WatchBody {
                 self.rest = items.into_iter();
                 Poll::Ready(more)
             }
-            Poll::Pending if !self.watch.is_initializing() && Pin::new(&mut self.closing).poll(cx).is_ready() => {
+            Poll::Pending if !self.has_unsent_initial_events() && Pin::new(&mut self.closing).poll(cx).is_ready() => {
                 self.done = true;
                 Poll::Ready(false)
             }
             Poll::Pending => Poll::Pending,
         }
+    }
+
+    /// True while initial events are left. They are not ordered by revision, so a client cannot resume the watch between them.
+    fn has_unsent_initial_events(&self) -> bool {
+        self.watch.is_initializing() || self.custom.as_ref().is_some_and(|custom| custom.converts_initial_events())
     }
 
     fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {

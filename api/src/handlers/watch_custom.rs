@@ -23,6 +23,8 @@ pub(super) struct CustomEvents {
     running: Option<BoxFuture<'static, Result<Items, Status>>>,
     /// Ends the watch when the definition has changed. The client resumes it with the new one.
     retired: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// True if `running` has initial events.
+    is_initial: bool,
     has_failed: bool,
 }
 
@@ -51,7 +53,12 @@ impl CustomEvents {
                 selected,
             })
         });
-        Some(Box::new(Self { conversion, running: None, retired, has_failed: false }))
+        Some(Box::new(Self { conversion, running: None, retired, is_initial: false, has_failed: false }))
+    }
+
+    /// True while initial events wait for their conversion.
+    pub(super) fn converts_initial_events(&self) -> bool {
+        self.is_initial && self.running.is_some()
     }
 
     /// As [`Watch::poll_batch`], for an empty `items`.
@@ -62,10 +69,14 @@ impl CustomEvents {
         cx: &mut Context<'_>,
         items: &mut Items,
     ) -> Poll<bool> {
+        if self.running.is_none() {
+            self.is_initial = watch.is_initializing();
+        }
         let running = match &mut self.running {
             _ if self.has_failed => return Poll::Ready(false),
             Some(running) => running,
             idle => match (memory.poll_batch(watch, cx, items), &self.conversion) {
+                (Poll::Pending, _) if watch.is_initializing() => return Poll::Pending,
                 (Poll::Pending, _) => return self.retired.poll_unpin(cx).map(|()| false),
                 (Poll::Ready(true), Some(conversion)) => {
                     idle.insert(Arc::clone(conversion).apply(std::mem::take(items)).boxed())

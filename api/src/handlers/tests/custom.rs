@@ -292,6 +292,23 @@ async fn a_new_schema_applies_to_stored_objects_and_ends_only_their_watches() {
 }
 
 #[tokio::test]
+async fn a_new_schema_ends_a_watch_only_after_its_initial_events() {
+    let server = Server::with_hats().await;
+    let names: Vec<_> = (100..200).map(|number| format!("h{number}")).collect();
+    for name in &names {
+        server.post(HATS, &hat(name, json!({}))).await.expect(201);
+    }
+    let mut events = Events::open(&server, &format!("{HATS}?watch=1"), "*/*").await;
+    let fields = json!({"size": {"type": "integer"}, "color": {"type": "string"}});
+    server.redefine("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties", fields).await.expect(200);
+    server.get(HATS).await.expect(200);
+    for name in &names {
+        events.expect("ADDED", name).await;
+    }
+    assert_eq!(events.next().await, None);
+}
+
+#[tokio::test]
 async fn a_definition_that_cannot_be_established_is_not_in_discovery() {
     let server = Server::start().await;
     let is_listed = || {

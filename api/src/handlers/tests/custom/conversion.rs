@@ -305,3 +305,14 @@ async fn a_policy_is_not_skipped_if_the_store_fails_during_its_conversion() {
     store.fail_ranges(None);
     server.post(HATS, &red).await.expect(201);
 }
+
+#[tokio::test]
+async fn a_closing_watch_waits_for_the_conversion_of_its_initial_events() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    let mut events = Events::open(&server, &format!("{HATS_V2}?watch=1"), "*/*").await;
+    server.closing.cancel();
+    events.expect("ADDED", "a").await;
+    assert_eq!(events.next().await, None);
+}
