@@ -105,7 +105,11 @@ pub(super) async fn serve<S: Service>(
     let handler = {
         let (peer, upgraded, stop) = (Arc::clone(&peer), Arc::clone(&upgraded), stop.clone());
         service_fn(move |request: Request<hyper::body::Incoming>| {
-            limit_resets(&peer.usage, &stop);
+            if is_http2 {
+                limit_resets(&peer.usage, &stop);
+            } else {
+                peer.usage.count_buffered_headers();
+            }
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
             let request = request.map(|body| RequestBody::incoming(body, is_http2, Arc::clone(&peer.usage)));

@@ -67,6 +67,9 @@ impl<I> Metered<I> {
 impl<I: AsyncRead + Unpin> AsyncRead for Metered<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
+        if self.counters.is_none() {
+            self.usage.count_input_buffer(buf.capacity());
+        }
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
         Poll::Ready(self.received(&buf.filled()[before..]))
     }
@@ -286,6 +289,16 @@ mod tests {
             let (mut pieces, mut received) = (bytes::Buf::chain(&output[..7], &output[7..]), output.clone());
             tokio::try_join!(server.write_all_buf(&mut pieces), client.read_exact(&mut received)).unwrap();
             assert_eq!(usage.reset_bytes(), resets * daemon::frames::RESET_STREAM_BYTES, "{code}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_input_buffer_of_http1_that_a_body_has_enlarged_counts_as_memory() {
+        let usage = Arc::new(Usage::default());
+        let mut server = Metered::new(tokio::io::empty(), Arc::clone(&usage), false);
+        for (buffer_bytes, counted_bytes) in [(8 << 10, 0), (128 << 10, 120 << 10), (8 << 10, 120 << 10)] {
+            assert_eq!(server.read(&mut vec![0; buffer_bytes]).await.expect("no error"), 0);
+            assert_eq!(usage.memory_bytes(), counted_bytes);
         }
     }
 }

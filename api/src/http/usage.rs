@@ -21,6 +21,8 @@ use tokio_util::sync::CancellationToken;
 /// Maximum input that the HTTP parser keeps while a request is incomplete.
 const INPUT_BYTES_MAX: usize =
     super::connection::HEADER_BYTES_MAX as usize + super::connection::FRAME_BYTES_MAX as usize;
+/// Initial size of hyper's input buffer for HTTP/1.1.
+const HTTP1_BUFFER_BYTES: usize = 8 * 1024;
 /// Size of the output buffers of TLS and HTTP, which are full when the client does not read.
 const OUTPUT_BUFFERS_BYTES: usize = 128 * 1024;
 
@@ -74,7 +76,7 @@ pub(crate) struct Usage {
     sent_bytes: AtomicUsize,
     /// The `since` of each [`UnreadBody`].
     unread_bodies: Mutex<Vec<usize>>,
-    /// Memory that HTTP/2 may keep until the connection ends; see [`frame_counters`](super::frame_counters).
+    /// Memory that HTTP may keep until the connection ends; see [`frame_counters`](super::frame_counters) and [`Self::count_input_buffer`].
     retained_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
     reset_bytes: AtomicUsize,
@@ -290,6 +292,16 @@ impl Usage {
 
     pub(crate) fn set_retained_bytes(&self, bytes: usize) {
         self.retained_bytes.store(bytes, Relaxed);
+    }
+
+    /// Counts the growth of the input buffer of HTTP/1.1, which never shrinks.
+    pub(super) fn count_input_buffer(&self, bytes: usize) {
+        self.retained_bytes.fetch_max(bytes.saturating_sub(HTTP1_BUFFER_BYTES), Relaxed);
+    }
+
+    /// As [`Self::count_input_buffer`], when the headers of a request are complete. They are in that buffer all at once.
+    pub(super) fn count_buffered_headers(&self) {
+        self.count_input_buffer(self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX));
     }
 
     pub(crate) fn set_table_bytes(&self, bytes: usize) {
@@ -518,5 +530,18 @@ mod tests {
         let usage = Arc::new(Usage::default());
         let _held = usage.hold_headers(&headers);
         assert!(usage.memory_bytes() > 3_000 * size_of::<HeaderValue>());
+    }
+
+    #[test]
+    fn the_longest_headers_of_http1_count_after_their_request() {
+        let usage = Arc::new(Usage::default());
+        usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
+        let memory_after = |bytes| {
+            usage.received(bytes);
+            usage.count_buffered_headers();
+            drop(usage.begin());
+            usage.memory_bytes()
+        };
+        assert_eq!([1_000, HTTP1_BUFFER_BYTES + 90_000, 1_000].map(memory_after), [0, 90_000, 90_000]);
     }
 }

@@ -126,7 +126,9 @@ impl Reader<'_> {
             key: String::from_utf8_lossy(&kv.key).into_owned(),
             source,
         })?;
-        Stored::new(self.resource, self.prefix_bytes, kv.key.clone(), opened, kv.mod_revision)
+        // The key can share a buffer with the value, and the branches of the cache's tree keep keys of replaced objects.
+        let key = Bytes::copy_from_slice(&kv.key);
+        Stored::new(self.resource, self.prefix_bytes, key, opened, kv.mod_revision)
     }
 }
 

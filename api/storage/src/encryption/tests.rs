@@ -195,3 +195,13 @@ fn invalid_configurations_get_the_messages_of_kube_apiserver() {
     let misspelled = config(json!([{"resources": ["secrets"], "provider": []}])).unwrap_err().to_string();
     assert!(misspelled.contains("unknown field `provider`"), "{misspelled}");
 }
+
+#[test]
+fn the_key_of_an_object_does_not_keep_the_buffer_of_its_value() {
+    let envelope = crate::envelope::encode(&json!({"metadata": {"name": "db"}}), &[], 1).unwrap();
+    let row = Bytes::from([KEY, &envelope].concat());
+    let kv = KeyValue { key: row.slice(..KEY.len()), value: row.slice(KEY.len()..), ..KeyValue::default() };
+    let key = Encryption::default().reader(&secrets()).read(&kv).unwrap().key().clone();
+    drop(kv);
+    assert_eq!((&key[..], row.is_unique()), (KEY, true));
+}
