@@ -4,8 +4,9 @@ use crate::{Io, headers};
 use bytes::Bytes;
 use daemon::yielding::Yielding;
 use futures::future::{BoxFuture, Fuse, FutureExt};
-use http::{HeaderMap, Request, Response, StatusCode};
-use http_body::{Frame, SizeHint};
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -46,7 +47,12 @@ pub fn send(io: Io, request: Request<RequestBody>) -> BoxFuture<'static, Result<
     exchange(io, request).boxed()
 }
 
-async fn exchange(io: Io, request: Request<RequestBody>) -> Result<Reply, Error> {
+async fn exchange(io: Io, mut request: Request<RequestBody>) -> Result<Reply, Error> {
+    let has_length = request.headers().contains_key(CONTENT_LENGTH) || request.body().size_hint().exact().is_some();
+    if !has_length && !request.body().is_end_stream() {
+        // Without this header, hyper drops the body of a GET.
+        request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
     let wants_upgrade = headers::upgrade(request.headers()).is_some();
     let io = TokioIo::new(Yielding::new(io));
     let handshake = hyper::client::conn::http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(io);

@@ -173,6 +173,21 @@ async fn a_connection_is_upgraded_only_if_both_sides_agree() {
 }
 
 #[tokio::test]
+async fn the_body_of_a_get_is_sent_also_if_its_length_is_unknown() {
+    use http_body_util::{BodyExt, StreamBody};
+    let (mut pod, backend) = pipe();
+    let body = StreamBody::new(futures::stream::iter([Ok(http_body::Frame::data("query".into()))]));
+    let mut reply = client::send(backend, Request::new(body.boxed_unsync()));
+    assert!((&mut reply).now_or_never().is_none());
+    let mut sent = Vec::with_capacity(1024);
+    pod.read_buf(&mut sent).await.unwrap();
+    assert_eq!(
+        String::from_utf8(sent).unwrap(),
+        "GET / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n5\r\nquery\r\n0\r\n\r\n"
+    );
+}
+
+#[tokio::test]
 async fn a_flood_of_informational_responses_is_read_in_several_turns() {
     let (mut pod, backend) = pipe();
     let mut reply = client::send(backend, Request::default());
