@@ -10,8 +10,13 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// True if the endpoints of this Service are made from pods. Other clients write those of a Service without a selector, and
 /// a Service of type ExternalName has none.
+///
+/// The selector of `default/kubernetes` is ignored. Agents read the addresses of the servers from its endpoints, and any user who may
+/// edit Services in `default` could replace them.
 pub fn has_endpoints(service: &Service) -> bool {
-    let Some(spec) = &service.spec else { return false };
+    let metadata = &service.metadata;
+    let is_api = metadata.namespace.as_deref() == Some("default") && metadata.name.as_deref() == Some("kubernetes");
+    let Some(spec) = service.spec.as_ref().filter(|_| !is_api) else { return false };
     spec.type_.as_deref() != Some("ExternalName") && spec.selector.as_ref().is_some_and(|selector| !selector.is_empty())
 }
 
@@ -48,5 +53,14 @@ mod tests {
         assert!(!has(json!({"selector": {"app": "web"}, "type": "ExternalName"})));
         assert!(!has(json!({"type": "ClusterIP"})));
         assert!(!has(json!({"selector": {}})));
+    }
+
+    #[test]
+    fn pods_cannot_become_endpoints_of_the_api() {
+        for (namespace, wanted) in [("default", false), ("other", true)] {
+            let service =
+                json!({"metadata": {"namespace": namespace, "name": "kubernetes"}, "spec": {"selector": {"a": "b"}}});
+            assert_eq!(has_endpoints(&serde_json::from_value(service).unwrap()), wanted);
+        }
     }
 }
