@@ -192,7 +192,7 @@ impl Controller {
         let volume = volumes::volume_name(claim);
         if !volume.is_empty()
             && let Some(live) = self.volumes().get_opt(&escape(volume)).await?
-            && claim_of(&live).is_none_or(|reference| reference.uid == claim.metadata.uid)
+            && plan::may_keep(claim, &live)
         {
             return self.bind(live, claim).await;
         }

@@ -77,10 +77,27 @@ fn bound_claim_step(state: &ClaimState<'_>, named: &str) -> ClaimStep {
             },
         );
     };
-    if claim_of(volume).is_none_or(|reference| reference.uid == state.claim.metadata.uid) {
+    if may_keep(state.claim, volume) {
         return ClaimStep::Bind(Arc::clone(volume));
     }
-    ClaimStep::Lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")
+    let message = match claim_of(volume) {
+        Some(_) => "Two claims are bound to the same volume, this one is bound incorrectly",
+        None => "The volume does not refer to this claim and has another storage class or attributes class",
+    };
+    ClaimStep::Lost("ClaimMisbound", message)
+}
+
+/// True if a claim that is marked as bound gets the volume that it names. Its owner can set that mark. Unlike in
+/// kube-controller-manager, a free volume must therefore have no storage class and no attributes class that the claim lacks,
+/// because quotas charge those of the claim.
+pub(super) fn may_keep(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    if let Some(reference) = claim_of(volume) {
+        return reference.uid == claim.metadata.uid;
+    }
+    let attributes = volume.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref());
+    let charged = claim.spec.as_ref().and_then(|spec| spec.volume_attributes_class_name.as_ref());
+    ["", volumes::class_of_claim(claim)].contains(&volumes::class_of_volume(volume))
+        && [None, charged].contains(&attributes)
 }
 
 fn unbound_claim_step(state: &ClaimState<'_>) -> (ClaimStep, Option<Note>) {

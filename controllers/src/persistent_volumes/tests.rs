@@ -84,6 +84,20 @@ fn a_claim_is_bound_provisioned_or_waits() {
     }
 }
 
+#[test]
+fn a_claim_that_is_marked_as_bound_gets_no_free_volume_of_another_class() {
+    let marked = claim(json!({"pv.kubernetes.io/bind-completed": "yes"}), json!({"volumeName": "disk"}));
+    for (changes, expected) in [
+        (json!({}), "bind"),
+        // A restored claim without a class has received the default one.
+        (json!({"storageClassName": null}), "bind"),
+        (json!({"storageClassName": "gold"}), "ClaimMisbound"),
+        (json!({"volumeAttributesClassName": "gold"}), "ClaimMisbound"),
+    ] {
+        assert_eq!(step(marked.clone(), Some(volume(json!({}), changes.clone())), None), expected, "{changes}");
+    }
+}
+
 // proves: CT-27
 #[test]
 fn a_claim_that_names_a_volume_gets_only_that_one() {
