@@ -16,7 +16,7 @@ use crate::memory::huge_pages;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
-use crate::volumes::claims::Bound;
+use crate::volumes::claims::{Bound, Found};
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
 use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, volume_folder};
@@ -24,6 +24,7 @@ use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{EphemeralContainer, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -117,11 +118,8 @@ impl ContainerSetup {
         let (mut bound, mut remote) = (BTreeMap::new(), BTreeMap::new());
         let mut errors = Vec::new();
         let fetched = async {
-            for (volume, projection) in payload::token_projections(pod) {
-                let one = [(volume, projection)];
-                let got = state.tokens.ensure(self.client(), pod, &one).await;
-                errors.extend(got.err().map(|error| of_volume(&one[0].0, error)));
-            }
+            let failed = state.tokens.ensure(self.client(), pod, payload::token_projections(pod)).await;
+            errors.extend(failed.into_iter().map(|(volume, error)| of_volume(&volume, error)));
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
             let wanted =
                 claims_of_pod(pod).filter(|claim| !is_complete || state.published.contains(claim.volume)).collect();
@@ -215,14 +213,24 @@ impl ContainerSetup {
         let root = &self.settings().root;
         let (mut usable, mut waiting, mut unreserved) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut first_error: Option<String> = None;
+        // Thousands of volumes can name the same claim.
+        let mut fetched = BTreeMap::new();
         for claim in wanted {
             let name = claim.volume.to_owned();
-            match claims::fetch(self.client(), &self.options().node_name, pod, &claim).await {
-                Ok((source, Some(volume))) if !exclusive::is_reserved_for(root, pod, &volume) => {
+            let found = match fetched.entry((claim.claim.clone(), claim.is_ephemeral)) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => {
+                    entry.insert(claims::fetch(self.client(), &self.options().node_name, pod, &claim).await)
+                }
+            };
+            match found.clone().and_then(|found| claims::check_mode(pod, &name, found.is_block).map(|()| found)) {
+                Ok(Found { source, exclusive: Some(volume), .. })
+                    if !exclusive::is_reserved_for(root, pod, &volume) =>
+                {
                     unreserved.insert(volume);
                     waiting.push((name, source));
                 }
-                Ok((source, _)) => usable.push((name, source)),
+                Ok(Found { source, .. }) => usable.push((name, source)),
                 Err(error) => first_error = first_error.or_else(|| Some(of_volume(&name, error))),
             }
         }
@@ -582,6 +590,54 @@ mod tests {
             let restarted = ContainerSetup::new(api.client(), Arc::new(options), real);
             let error = restarted.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
             assert!(error.contains(wanted), "{uid} {names:?}: {error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_causes_a_limited_number_of_token_requests() {
+        for (audiences, requests, is_made) in [(2, 2, true), (150, 100, false)] {
+            let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([]));
+            let status = json!({"token": "t", "expirationTimestamp": "2100-01-01T00:00:00Z"});
+            api.respond_at("/token", json!({"metadata": {}, "spec": {"audiences": []}, "status": status}));
+            let (options, real) = testing::options(root.path());
+            let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+            let source = |at: usize| json!({"serviceAccountToken": {"path": at.to_string(), "audience": (at % audiences).to_string()}});
+            let volumes = json!([{"name": "v", "projected": {"sources": (0..150).map(source).collect::<Value>()}}]);
+            let pod = pod(volumes, json!([{"name": "v", "mountPath": "/v"}]));
+            let outcome = setup.ensure_volumes(&pod, &[], &mut State::default()).await;
+            setup.remove_volumes(&pod).await.unwrap();
+            assert_eq!((api.writes().len(), outcome.is_ok()), (requests, is_made), "{outcome:?}");
+        }
+    }
+
+    /// Reads the claim `x` for three volumes of a pod. Returns the number of usable volumes, the error and the number of requests.
+    async fn fetch_three_times(mut metadata: Value) -> (usize, Option<String>, usize) {
+        metadata["name"] = json!("x");
+        metadata["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
+        let claim = json!({"metadata": metadata, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+        let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {}, "local": {"path": "/v"}}});
+        let api = FakeApi::new([("persistentvolumes", volume), ("persistentvolumeclaims", claim)]);
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let volumes = ["a", "b", "c"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": "x"}}));
+        let pod = pod(json!(volumes), json!([]));
+        let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+        let (usable, error) = setup.fetch_claims(&pod, claims_of_pod(&pod).collect()).await;
+        (usable.len(), error, api.reads())
+    }
+
+    #[tokio::test]
+    async fn a_claim_is_read_once_for_all_volumes_that_name_it() {
+        assert_eq!(fetch_three_times(json!({})).await, (3, None, 2));
+    }
+
+    #[tokio::test]
+    async fn a_deleted_claim_is_mounted_only_while_it_is_protected() {
+        for (finalizer, wanted) in [("kubernetes.io/pvc-protection", 3), ("example.com/backup", 0)] {
+            let metadata = json!({"deletionTimestamp": "2027-01-01T00:00:00Z", "finalizers": [finalizer]});
+            let (usable, error, _) = fetch_three_times(metadata).await;
+            let is_rejected = error.is_some_and(|error| error.ends_with("PVC is being deleted"));
+            assert_eq!((usable, is_rejected), (wanted, wanted == 0), "{finalizer}");
         }
     }
 }

@@ -74,6 +74,12 @@ impl Record {
         if_present(parsed).map_err(|error| io::Error::other(format!("failed to read {}: {error}", path.display())))
     }
 
+    /// True if the pod already has a record of another volume under this name.
+    pub(super) fn has_conflict(&self, root: &Path) -> io::Result<bool> {
+        let stored = Self::read(&root.join(self.folder()).join(FILE))?;
+        Ok(stored.is_some_and(|stored| stored.unique_name() != self.unique_name()))
+    }
+
     /// Creates the record. In an existing one, only `is_attached` changes.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
         let folder = root.join(self.folder());

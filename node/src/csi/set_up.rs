@@ -44,6 +44,10 @@ impl Csi {
             is_attached: volume.claim.is_some() && rules.attach_required != Some(false),
         };
         let _lock = self.lock(&record).await;
+        // Only the volume in the record is released, so another one would stay attached forever.
+        if record.has_conflict(&self.root).map_err(shown)? {
+            return Err("the claim was replaced and has another volume; create the pod again".to_owned());
+        }
         let ownership = Ownership::of(pod);
         let is_staged = volume.claim.is_some() && driver.can(Ability::Stage);
         let mut publish = Publish {

@@ -184,6 +184,22 @@ async fn a_volume_is_unstaged_with_its_last_pod_also_after_a_restart_of_the_agen
 }
 
 #[tokio::test]
+async fn a_pod_gets_no_other_volume_after_its_claim_was_replaced() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    let mut volume = persistent(Value::Null);
+    node.csi.set_up(&pod("a"), "v", &volume, false).await.unwrap();
+    node.take_calls();
+    volume.source.volume_handle = "other".into();
+    for is_published in [false, true] {
+        let error = node.csi.set_up(&pod("a"), "v", &volume, is_published).await.unwrap_err();
+        assert!(error.starts_with("the claim was replaced"), "{error}");
+    }
+    node.release("a").await;
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
+}
+
+#[tokio::test]
 async fn an_inline_volume_needs_the_consent_of_the_driver_and_cannot_forge_its_pod() {
     let root = tempfile::tempdir().unwrap();
     let key = "csi.storage.k8s.io/pod.namespace";

@@ -23,6 +23,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+/// Claims of one pod. The scheduler has the same limit, but a pod with a `nodeName` bypasses it.
+const CLAIMS_MAX: usize = 256;
+
 pub(crate) struct Dra {
     client: Client,
     pub(super) drivers: Drivers,
@@ -48,10 +51,18 @@ impl Dra {
     pub(crate) async fn prepare(&self, pod: &Pod, roster: &Roster) -> Result<(), String> {
         let api: Api<ResourceClaim> =
             Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
-        let mut claims = Vec::new();
-        for reference in dra_claims::distinct(dra_claims::references(pod)?) {
+        let references = dra_claims::distinct(dra_claims::references(pod)?);
+        if references.len() > CLAIMS_MAX {
+            return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
+        }
+        let (recorded, mut claims) = (self.claims_of(uid(pod)), Vec::new());
+        for reference in references {
             let action = format!("fetch ResourceClaim {}", reference.name);
             let claim = Claim::new(pod, &reference, &request(&action, api.get(reference.name)).await?)?;
+            // Containers find their devices by the name of the claim.
+            if recorded.values().any(|old| old.id.name == claim.id.name && old.id.uid != claim.id.uid) {
+                return Err(format!("ResourceClaim {} was replaced after it was prepared for the pod", claim.id.name));
+            }
             // Before the claim is recorded, since the pod could not be deleted then without the driver.
             claim.drivers().iter().try_for_each(|name| self.drivers.get(name).map(drop))?;
             self.check_previous_users(&claim, roster)?;
@@ -148,6 +159,10 @@ impl Dra {
 
     fn record(&self, pod_uid: &str, claim: Claim) -> Result<(), String> {
         let mut claims = self.claims_of(pod_uid);
+        // Each attempt to create a sandbox prepares all claims again.
+        if claims.get(&claim.id.uid) == Some(&claim) {
+            return Ok(());
+        }
         claims.insert(claim.id.uid.clone(), claim);
         self.records.set(pod_uid, claims)
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) type Claims = BTreeMap<String, Claim>;
 
 /// The record of a claim. It is written before the first call of a driver.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) id: ClaimId,
     /// Driver, pool and name of each device.

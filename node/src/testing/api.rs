@@ -6,7 +6,7 @@ use futures::StreamExt;
 use kube::Client;
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{broadcast, watch};
 
@@ -28,6 +28,7 @@ pub(crate) struct FakeApi {
     /// Later watch events, each with its resource.
     changes: broadcast::Sender<(&'static str, Value)>,
     writes: watch::Sender<Vec<Write>>,
+    reads: Arc<AtomicUsize>,
     hangs: Arc<AtomicBool>,
     hanging_path: Arc<OnceLock<&'static str>>,
     response: Arc<OnceLock<(&'static str, Value)>>,
@@ -40,6 +41,7 @@ impl FakeApi {
             objects: objects.into(),
             changes: broadcast::Sender::new(CHANGES_MAX),
             writes: watch::Sender::new(Vec::new()),
+            reads: Arc::default(),
             hangs: Arc::default(),
             hanging_path: Arc::default(),
             response: Arc::default(),
@@ -88,6 +90,11 @@ impl FakeApi {
         self.writes.borrow().clone()
     }
 
+    /// The number of requests for single objects so far.
+    pub(crate) fn reads(&self) -> usize {
+        self.reads.load(Ordering::SeqCst)
+    }
+
     async fn respond(self, request: Request<kube::client::Body>) -> Result<Response<Body>, kube::Error> {
         if self.hangs.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
@@ -103,6 +110,7 @@ impl FakeApi {
                 self.objects.iter().filter(|(of, _)| *of == name).map(|(_, object)| object).collect();
             (StatusCode::OK, json!({"metadata": {"resourceVersion": "9"}, "items": items}))
         } else if parts.method == Method::GET {
+            self.reads.fetch_add(1, Ordering::SeqCst);
             let status =
                 json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "message": "", "code": 404});
             let is_wanted = |resource: &str| parts.uri.path().ends_with(&format!("/{resource}/{name}"));

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaimStatus, Pod, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,6 +24,17 @@ use tokio_util::sync::CancellationToken;
 
 /// Annotation that preceded `mountOptions`.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+/// Finalizer that keeps a deleted claim while pods use it.
+const PROTECTION: &str = "kubernetes.io/pvc-protection";
+
+/// The result of [`fetch`].
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) source: Bound,
+    /// The name of the PersistentVolume if it has `ReadWriteOncePod` and needs a reservation.
+    pub(crate) exclusive: Option<String>,
+    pub(crate) is_block: bool,
+}
 
 /// The volume that a claim is bound to.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,16 +69,11 @@ impl Source {
     }
 }
 
-/// Reads the claim and its volume. Also returns the name of the PersistentVolume if it has `ReadWriteOncePod` and needs a reservation.
+/// Reads the claim and its volume.
 ///
 /// # Errors
-/// The claim is not bound, or its volume has an unsupported type or belongs to other nodes. The message is a part of the event.
-pub(crate) async fn fetch(
-    client: &Client,
-    node_name: &str,
-    pod: &Pod,
-    claim: &PodClaim<'_>,
-) -> Result<(Bound, Option<String>), String> {
+/// The claim is not bound or is being deleted, or its volume has an unsupported type or belongs to other nodes. The message is a part of the event.
+pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &PodClaim<'_>) -> Result<Found, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let failed = |cause: String| format!("error processing PVC {namespace}/{}: {cause}", claim.claim);
     let message = |error: kube::Error| match error {
@@ -83,6 +89,9 @@ pub(crate) async fn fetch(
     if claim.is_ephemeral {
         check_owner(&found, pod).map_err(failed)?;
     }
+    if found.metadata.deletion_timestamp.is_some() && !found.finalizers().iter().any(|name| name == PROTECTION) {
+        return Err(failed("PVC is being deleted".to_owned()));
+    }
     if !is_bound(&found) {
         return Err(failed("PVC is not bound".to_owned()));
     }
@@ -92,7 +101,6 @@ pub(crate) async fn fetch(
     if claim_of(&volume).is_none_or(|reference| reference.uid != found.metadata.uid) {
         return Err(failed(format!("PV {name} is bound to another claim")));
     }
-    check_mode(pod, claim.volume, is_block(&volume))?;
     // A pod with a `nodeName` bypasses the scheduler. On another node, the same path can be the volume of another user.
     if let Some(required) = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref()) {
         let node = Api::<Node>::all(client.clone()).get(node_name).await;
@@ -109,7 +117,7 @@ pub(crate) async fn fetch(
     // The scheduler also misses a pod that was deleted by force and still runs.
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     let exclusive = modes.iter().any(|mode| mode == "ReadWriteOncePod").then(|| name.to_owned());
-    Ok((source(volume, found).map_err(failed)?, exclusive))
+    Ok(Found { is_block: is_block(&volume), exclusive, source: source(volume, found).map_err(failed)? })
 }
 
 fn is_block(volume: &PersistentVolume) -> bool {
@@ -117,7 +125,7 @@ fn is_block(volume: &PersistentVolume) -> bool {
 }
 
 /// Fails if a container uses the volume in another mode than its `volumeMode`.
-fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
+pub(crate) fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
     let lists = containers(pod).map(|one| (&one.volume_mounts, &one.volume_devices));
     for (mounts, devices) in lists.chain(ephemeral::all(pod).map(|one| (&one.volume_mounts, &one.volume_devices))) {
         if is_block && mounts.iter().flatten().any(|mount| mount.name == name) {

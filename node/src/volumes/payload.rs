@@ -1,6 +1,7 @@
 //! Computes the files of ConfigMap, secret, downwardAPI and projected volumes. Pure: objects and tokens are fetched
 //! before.
 
+use super::tokens;
 use crate::container_setup::fields::{self, Addresses};
 use crate::container_setup::sources::{Kind, Sources};
 use crate::options::Capacity;
@@ -36,8 +37,7 @@ pub struct File {
 pub struct Inputs<'a> {
     pub pod: &'a Pod,
     pub sources: &'a Sources,
-    /// Tokens by volume and path.
-    pub tokens: &'a BTreeMap<(String, String), String>,
+    pub tokens: &'a BTreeMap<tokens::Key, String>,
     /// The result of [`common_user`].
     pub token_owner: Option<u32>,
     /// The result of [`fields::maps`].
@@ -153,7 +153,7 @@ fn projected(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Res
             downward(files, inputs, one.items.as_deref(), default)?;
         }
         if let Some(one) = &source.service_account_token {
-            let token = inputs.tokens.get(&(volume.name.clone(), one.path.clone()));
+            let token = inputs.tokens.get(&tokens::key(one));
             let token = token.ok_or_else(|| "failed to fetch token: none was given".to_owned())?;
             let owner = inputs.token_owner;
             let has_group =
@@ -253,7 +253,7 @@ mod tests {
         sources.insert_config_map("large", Some(serde_json::from_value(large).unwrap()));
         sources.insert_secret("s", Some(serde_json::from_value(json!({"data": {"pw": "eA=="}})).unwrap()));
         sources.insert_secret("gone", None);
-        let tokens = [(("v".to_owned(), "token".to_owned()), "t0k".to_owned())].into();
+        let tokens = [((None, None), "t0k".to_owned())].into();
         let capacity = Capacity { milli_cpu: 2000, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 };
         let inputs = Inputs {
             pod: &pod,
@@ -366,7 +366,7 @@ mod tests {
         let inputs = Inputs {
             pod: &pod,
             sources: &Sources::default(),
-            tokens: &[(("v".to_owned(), "t".to_owned()), String::new())].into(),
+            tokens: &[((None, None), String::new())].into(),
             token_owner: common_user(&pod),
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),

@@ -5,17 +5,22 @@ use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, T
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
 use kube::api::PostParams;
 use kube::{Api, Client};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Lifetime of a token whose volume specifies none, as in Kubernetes.
 const EXPIRATION_SECONDS: i64 = 3600;
 /// A token is renewed after this time at the latest, as by the kubelet.
 const AGE_HOURS_MAX: i64 = 24;
+/// Different tokens of one pod. The API server decodes the whole pod for each request, at the expense of the node.
+const TOKENS_MAX: usize = 100;
+
+/// Audience and lifetime. Files for which both are equal share a token, as with the kubelet.
+pub type Key = (Option<String>, Option<i64>);
 
 /// The tokens of one pod.
 #[derive(Debug, Default)]
 pub struct Tokens {
-    cached: BTreeMap<(String, String), CachedToken>,
+    cached: BTreeMap<Key, CachedToken>,
 }
 
 #[derive(Debug)]
@@ -37,38 +42,57 @@ impl CachedToken {
 }
 
 impl Tokens {
-    /// Requests the tokens that are missing or due for renewal.
-    ///
-    /// # Errors
-    /// The API server returned no token. The message is the kubelet's.
+    /// Requests the tokens that are missing or due for renewal. `wanted` has the volume of each. Returns the volume and message of each failure.
     pub async fn ensure(
         &mut self,
         client: &Client,
         pod: &Pod,
-        wanted: &[(String, ServiceAccountTokenProjection)],
-    ) -> Result<(), String> {
+        wanted: Vec<(String, ServiceAccountTokenProjection)>,
+    ) -> Vec<(String, String)> {
+        let (mut seen, mut errors) = (BTreeSet::new(), Vec::new());
         for (volume, projection) in wanted {
-            let key = (volume.clone(), projection.path.clone());
-            let now = Timestamp::now();
-            if self.cached.get(&key).is_some_and(|token| token.is_fresh(now)) {
+            if !seen.insert(key(&projection)) {
                 continue;
             }
-            match request(client, pod, projection).await {
-                Ok((token, expires)) => drop(self.cached.insert(key, CachedToken::new(token, now, expires))),
-                // The old token may still be valid, and the next sync tries again.
-                Err(error) if self.cached.contains_key(&key) => {
-                    tracing::warn!(%error, "failed to renew a service account token; using the old one")
-                }
-                Err(error) => return Err(format!("failed to fetch token: {error}")),
+            if seen.len() > TOKENS_MAX {
+                let error = format!("the pod has more than {TOKENS_MAX} tokens with different audiences or lifetimes");
+                errors.push((volume, error));
+                break;
             }
+            errors.extend(self.ensure_one(client, pod, &projection).await.err().map(|error| (volume, error)));
+        }
+        errors
+    }
+
+    /// The message of an error is the kubelet's.
+    async fn ensure_one(
+        &mut self,
+        client: &Client,
+        pod: &Pod,
+        projection: &ServiceAccountTokenProjection,
+    ) -> Result<(), String> {
+        let (key, now) = (key(projection), Timestamp::now());
+        if self.cached.get(&key).is_some_and(|token| token.is_fresh(now)) {
+            return Ok(());
+        }
+        match request(client, pod, projection).await {
+            Ok((token, expires)) => drop(self.cached.insert(key, CachedToken::new(token, now, expires))),
+            // The old token may still be valid, and the next sync tries again.
+            Err(error) if self.cached.contains_key(&key) => {
+                tracing::warn!(%error, "failed to renew a service account token; using the old one")
+            }
+            Err(error) => return Err(format!("failed to fetch token: {error}")),
         }
         Ok(())
     }
 
-    /// The tokens by volume and path.
-    pub fn values(&self) -> BTreeMap<(String, String), String> {
+    pub fn values(&self) -> BTreeMap<Key, String> {
         self.cached.iter().map(|(key, cached)| (key.clone(), cached.token.clone())).collect()
     }
+}
+
+pub fn key(projection: &ServiceAccountTokenProjection) -> Key {
+    (projection.audience.clone(), projection.expiration_seconds)
 }
 
 /// Returns the time at which to renew a token: after 80 % of its lifetime, but within a day.

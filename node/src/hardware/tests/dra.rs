@@ -143,6 +143,42 @@ async fn a_missing_driver_does_not_keep_the_other_claims_of_a_pod_prepared() {
     assert_eq!(records::read::<Value>(&file), Some(claims));
 }
 
+/// Prepares a pod that names the claim `c`, which has this UID and no devices.
+fn preparation(root: &Path, uid: &str) -> impl AsyncFn() -> Result<(), String> + use<> {
+    let status = json!({"allocation": {}, "reservedFor": [{"uid": "a"}]});
+    let api = FakeApi::new([("resourceclaims", json!({"metadata": {"name": "c", "uid": uid}, "status": status}))]);
+    let dra = Dra::new(api.client(), root, "n1");
+    async move || dra.prepare(&serde_json::from_value(user("a", "c")).unwrap(), &Default::default()).await
+}
+
+#[tokio::test]
+async fn a_pod_gets_no_sandbox_after_its_prepared_claim_was_replaced() {
+    let root = tempfile::tempdir().unwrap();
+    preparation(root.path(), "old")().await.unwrap();
+    let error = preparation(root.path(), "new")().await.unwrap_err();
+    assert_eq!(error, "ResourceClaim c was replaced after it was prepared for the pod");
+}
+
+#[tokio::test]
+async fn an_unchanged_record_is_not_written_again() {
+    let root = tempfile::tempdir().unwrap();
+    let (prepare, file) = (preparation(root.path(), "1"), root.path().join("pods/a/claims.json"));
+    prepare().await.unwrap();
+    std::fs::remove_file(&file).unwrap();
+    prepare().await.unwrap();
+    assert!(!file.exists());
+}
+
+#[tokio::test]
+async fn the_claims_of_a_pod_are_limited() {
+    let (root, mut pod) = (tempfile::tempdir().unwrap(), user("a", "c"));
+    let claim = |name: usize| json!({"name": name.to_string(), "resourceClaimName": name.to_string()});
+    pod["spec"]["resourceClaims"] = (0..257).map(claim).collect();
+    let dra = Dra::new(FakeApi::new([]).client(), root.path(), "n1");
+    let error = dra.prepare(&serde_json::from_value(pod).unwrap(), &Default::default()).await.unwrap_err();
+    assert_eq!(error, "the pod has more than 256 ResourceClaims");
+}
+
 #[tokio::test]
 async fn a_simulated_node_rejects_a_pod_with_claims() {
     let options = Options { real: None, ..options(Path::new("/r")).0 };
