@@ -194,8 +194,8 @@ impl ContainerSetup {
         if self.settings.kubelet.seccomp_default && !security::has_seccomp_profile(pod, container) {
             config.security.seccomp = Profile::RuntimeDefault;
         }
-        if config.security.run_as_group.is_some() && config.security.run_as_user.is_none() {
-            // Runtimes reject a group without a user.
+        if config.security.run_as_user.is_none() {
+            // As the kubelet. Without a user, runtimes reject a group, and containerd up to 1.6.20 adds the groups of root.
             config.security.run_as_user = image.uid.or(image.username.is_empty().then_some(0));
             config.security.run_as_username.clone_from(&image.username);
         }
@@ -435,6 +435,16 @@ mod tests {
         assert_eq!(fs::read(&hosts).unwrap(), original);
         let _lease = testing::Lease::take(&hosts);
         assert!(configure().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn the_user_of_the_image_is_sent_to_the_runtime() {
+        let root = tempfile::tempdir().unwrap();
+        for (uid, username, wanted) in [(Some(1000), "", Some(1000)), (None, "app", None), (None, "", Some(0))] {
+            let image = Image { uid, username: username.to_owned(), ..Image::default() };
+            let sent = configure(root.path(), json!({"name": "c"}), &image, Vec::new()).await.unwrap().security;
+            assert_eq!((sent.run_as_user, sent.run_as_username.as_str()), (wanted, username));
+        }
     }
 
     #[tokio::test]

@@ -141,6 +141,7 @@ pub(crate) async fn node(config: &Config) -> Vec<Finding> {
         let path =
             |name| find_program(name).map(|path| path.display().to_string()).ok_or("is not installed".to_owned());
         findings.extend([Finding::required("ip", path("ip")), Finding::advised("iptables", path("iptables"))]);
+        findings.push(Finding::advised("tc", path("tc")));
         let tables = programs::run("nft", &["list", "tables"]).await;
         findings
             .push(Finding::advised("nftables", tables.map(|_| "works".to_owned()).map_err(|error| error.to_string())));

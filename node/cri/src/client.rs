@@ -5,6 +5,8 @@
 
 mod convert;
 mod exec;
+mod frames;
+mod images;
 mod sources;
 mod watch;
 
@@ -93,7 +95,8 @@ impl Client {
         Self { importer: Some(importer), ..self }
     }
 
-    /// Lets pods send IPv6 packets only from their own addresses. The runtime must be a containerd.
+    /// Lets pods send IPv6 packets only from their own addresses, and enables [`Security::needs_frame_filter`].
+    /// The runtime must be a containerd.
     pub fn restricting_sources(self) -> Self {
         Self { restricts_sources: true, ..self }
     }
@@ -152,6 +155,9 @@ fn error(status: Status) -> Error {
         // Only transport errors have a source; errors returned by the runtime have none.
         Code::Unknown if std::error::Error::source(&status).is_some() => ErrorKind::Unavailable,
         Code::DeadlineExceeded | Code::Cancelled => ErrorKind::DeadlineExceeded,
+        // The limits of the runtime and of this client.
+        Code::ResourceExhausted if status.message().contains("send message larger than max") => ErrorKind::TooLarge,
+        Code::OutOfRange if status.message().contains("message length too large") => ErrorKind::TooLarge,
         _ => ErrorKind::Other,
     };
     let code = match status.code() {
@@ -250,6 +256,9 @@ impl Runtime for Client {
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
         if self.restricts_sources {
             self.restrict_sources(sandbox).await?;
+            if config.security.needs_frame_filter {
+                self.filter_frames(sandbox).await?;
+            }
         }
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
@@ -354,6 +363,10 @@ impl Runtime for Client {
             auth: credentials.map(convert::credentials),
         };
         let response = call(request, PULL_TIMEOUT, async |call| self.images.clone().pull_image(call).await).await?;
+        if let Ok(None) = self.status_or_remove(&response.image_ref).await {
+            let message = "the image was removed after the pull; its user name or other metadata may be too large";
+            return Err(Error::new(ErrorKind::Other, message));
+        }
         // With `imagePullPolicy: Always`, most pulls unpack nothing.
         if let Some(importer) = &self.importer
             && before.is_none_or(|old| old.id != response.image_ref)
@@ -364,16 +377,11 @@ impl Runtime for Client {
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
-        let image = Some(convert::image_spec(&convert::unambiguous_image_name(image)));
-        let request = proto::ImageStatusRequest { image, verbose: false };
-        let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await?;
-        Ok(response.image.map(convert::image))
+        self.status_or_remove(image).await
     }
 
     async fn list_images(&self) -> Result<Vec<Image>> {
-        let request = proto::ListImagesRequest {};
-        let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().list_images(call).await).await?;
-        Ok(response.images.into_iter().map(convert::image).collect())
+        self.read_images().await
     }
 
     async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>> {

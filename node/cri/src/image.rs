@@ -43,6 +43,8 @@ pub struct ImageSource {
     /// Environment variables as `NAME=value`.
     pub env: Vec<String>,
     pub labels: crate::types::Map,
+    /// Name or ID of the user; `None` for root.
+    pub user: Option<String>,
 }
 
 /// A path is too long for the archive format.
@@ -72,7 +74,7 @@ impl ImageSource {
         }
         let layer = layer.finish();
         let layer_digest = digest(&layer);
-        let config = json!({
+        let mut config = json!({
             "architecture": architecture(),
             "os": "linux",
             "config": {
@@ -80,6 +82,9 @@ impl ImageSource {
             },
             "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
         });
+        if let Some(user) = &self.user {
+            config["config"]["User"] = json!(user);
+        }
         let config = config.to_string().into_bytes();
         let manifest = json!({
             "schemaVersion": 2,

@@ -18,6 +18,8 @@ pub enum ErrorKind {
     Unavailable,
     /// The call reached its time limit.
     DeadlineExceeded,
+    /// The response exceeds the size limit of a message.
+    TooLarge,
     /// Other error of the runtime; see the message.
     Other,
 }
@@ -93,7 +95,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn pull_image(&self, image: &str, credentials: Option<&Credentials>) -> Result<String>;
     /// Lists the images on this node.
     async fn list_images(&self) -> Result<Vec<Image>>;
-    /// Returns the image if it is on this node.
+    /// Returns the image if it is on this node. An image whose metadata is too large is removed instead.
     async fn image_status(&self, image: &str) -> Result<Option<Image>>;
     /// Returns the runtime's cgroup driver; `None` if the runtime is too old to report it.
     async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>>;

@@ -289,9 +289,11 @@ pub struct Security {
     pub add_capabilities: Vec<String>,
     /// Capabilities to remove.
     pub drop_capabilities: Vec<String>,
+    /// Let the pod send only frames with its own addresses, if it is on the built-in bridge.
+    pub needs_frame_filter: bool,
     /// Numeric user; `None` for that of the image.
     pub run_as_user: Option<i64>,
-    /// Numeric group; `None` for that of the image.
+    /// Numeric group; `None` for that of the user in `/etc/passwd`, or 0.
     pub run_as_group: Option<i64>,
     /// User name; empty for that of the image.
     pub run_as_username: String,

@@ -2,16 +2,18 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
-use node_cri::image::{ImageSource, PAUSE_IMAGE};
-use node_cri::supervise::{Bridge, Containerd, Settings, Tools};
-use node_cri::{Client, ContainerConfig, ContainerState, ContainerStatus, PortMapping, Runtime, SandboxConfig};
+use node_cri::image::{ImageSource, Importer, PAUSE_IMAGE};
+use node_cri::supervise::{BRIDGE, Bridge, Containerd, Settings, Tools};
+use node_cri::{
+    Client, ContainerConfig, ContainerState, ContainerStatus, PortMapping, Runtime, SandboxConfig, Security,
+};
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -100,6 +102,7 @@ async fn scenario(directory: &Path) {
         image: "web:1".to_owned(),
         command: command.iter().map(|word| (*word).to_owned()).collect(),
         log_path: format!("{name}/0.log"),
+        security: Security { needs_frame_filter: true, ..Security::default() },
         ..ContainerConfig::default()
     };
     let sources = [found[0].ips[1].as_str(), "fd99::77"];
@@ -114,6 +117,8 @@ async fn scenario(directory: &Path) {
     assert_eq!(page.await.unwrap(), b"hello from a pod\n");
     let change = tokio::time::timeout(STEP_MAX, changes.recv()).await.unwrap().unwrap();
     assert_eq!(change.pod_uid, "uid-1");
+
+    forged_frames_are_dropped(directory, &found[0].ips).await;
 
     let exec = ["/bin/sh", "-c", "hostname; echo no >&2; exit 3"].map(str::to_owned);
     let output = client.exec_sync(&web, &exec, Duration::from_secs(20)).await.unwrap();
@@ -156,7 +161,9 @@ async fn scenario(directory: &Path) {
 
     a_host_port_does_not_take_over_the_dns_addresses(&client, &pod).await;
     stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
-    a_removed_pause_image_is_imported_again(&client.supervised(importer), &pod).await;
+    let client = client.supervised(importer.clone());
+    a_removed_pause_image_is_imported_again(&client, &pod).await;
+    images_with_huge_user_names_are_removed(&client, &importer).await;
     stop.cancel();
     runtime.await.unwrap();
 }
@@ -167,6 +174,88 @@ async fn a_removed_pause_image_is_imported_again(client: &Client, pod: &SandboxC
     let sandbox = client.run_pod_sandbox(pod).await.unwrap();
     client.stop_pod_sandbox(&sandbox).await.unwrap();
     client.remove_pod_sandbox(&sandbox).await.unwrap();
+}
+
+async fn images_with_huge_user_names_are_removed(client: &Client, importer: &Importer) {
+    let before = client.list_images().await.unwrap().len();
+    for (name, bytes) in [("long", 2000), ("huge", 17 << 20)] {
+        let (name, user) = (format!("docker.io/library/{name}:1"), Some("u".repeat(bytes)));
+        importer.import(&ImageSource { name, user, ..ImageSource::default() }.archive().unwrap()).await.unwrap();
+    }
+    // CRI has an image only some time after its import.
+    let is_removed = || async {
+        let count = client.list_images().await.unwrap().len();
+        let mut ctr = Command::new(&importer.ctr);
+        let names = ctr.arg("-a").arg(&importer.socket).args(["-n", "k8s.io", "images", "list", "-q"]).output();
+        let names = String::from_utf8(names.unwrap().stdout).unwrap();
+        (count == before && !names.contains("/long:") && !names.contains("/huge:")).then_some(())
+    };
+    until(is_removed).await.unwrap();
+}
+
+/// Sends the frame `$1`, in hexadecimal, from `eth0`. 17 is `AF_PACKET`, and 3 is `SOCK_RAW`.
+const SEND_FRAME: &str = r#"perl -e 'socket(S, 17, 3, 0) and send(S, pack("H*", $ARGV[1]), 0, pack("S n i x12", 17, 0, $ARGV[0]))
+    or die $!' "$(ip -o link show eth0 | cut -d: -f1)" "$1""#;
+
+async fn forged_frames_are_dropped(directory: &Path, ips: &[String]) {
+    let in_pod = |script: &str, argument: &str| {
+        let namespace = format!("--net={}", namespace_of_pod(directory).display());
+        let output = Command::new("nsenter").args([&namespace, "sh", "-ec", script, "sh", argument]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let mac = in_pod("ip -brief link show eth0 | xargs | cut -d' ' -f3", "").trim().replace(':', "");
+    let hex = |address: &str| match address.parse().unwrap() {
+        IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
+        IpAddr::V6(address) => format!("{:032x}", address.to_bits()),
+    };
+    let (all, other_mac, own_v4, own_v6) = ("ffffffffffff", "020000000099", ips[0].as_str(), ips[1].as_str());
+    let ipv4 = |source| format!("08004500001c0000000040110000{}0a6300010001000900080000", hex(source));
+    let arp = |mac: &str, ip| format!("08060001080006040001{mac}{}0000000000000a630063", hex(ip));
+    let ipv6 =
+        |source, next: u8, rest: &str| format!("86dd600000000018{next:02x}ff{}{}{rest}", hex(source), hex("ff02::1"));
+    let icmpv6 = |source, kind: u8, target| ipv6(source, 58, &format!("{kind:02x}00000000000000{}", hex(target)));
+    let own = |rest: String| format!("{all}{mac}{rest}");
+    let allowed = [
+        own(ipv4(own_v4)),
+        own(arp(&mac, own_v4)),
+        own(arp(&mac, "0.0.0.0")),
+        own(icmpv6("::", 135, own_v6)),
+        own(icmpv6(own_v6, 135, "fd99::1")),
+        own(icmpv6("fe80::5", 136, own_v6)),
+        own(icmpv6(own_v6, 136, "fe80::5")),
+    ];
+    let forged = [
+        ("MAC address", format!("{all}{other_mac}{}", ipv4(own_v4))),
+        ("MAC address without a packet", format!("{all}{other_mac}0800")),
+        ("frame for the veth itself", format!("0180c200000e{mac}{}", ipv4(own_v4))),
+        ("802.1Q", own(format!("81000000{}", ipv4(own_v4)))),
+        ("802.1ad", own(format!("88a80000{}", ipv4(own_v4)))),
+        ("other protocol", own(format!("88b5{}", ipv4(own_v4)))),
+        ("IPv4 source", own(ipv4("10.99.0.77"))),
+        ("ARP for the gateway", own(arp(&mac, "10.99.0.1"))),
+        ("ARP for another MAC address", own(arp(other_mac, own_v4))),
+        ("IPv6 source", own(icmpv6("fd99::1", 135, own_v6))),
+        ("advertisement for the gateway", own(icmpv6(own_v6, 136, "fd99::1"))),
+        ("router advertisement", own(icmpv6("fe80::5", 134, "::"))),
+        ("router advertisement after options", own(ipv6("fe80::5", 60, &format!("3a0001040000000086{:030}", 0)))),
+        ("redirect", own(icmpv6("fe80::5", 137, own_v6))),
+    ];
+    let drops = || {
+        let output = Command::new("tc").args(["-statistics", "-json", "qdisc", "show"]).output().unwrap();
+        let all: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
+        all.iter().filter(|qdisc| qdisc["kind"] == "clsact").filter_map(|qdisc| qdisc["drops"].as_u64()).sum::<u64>()
+    };
+    // An earlier forged datagram can still wait for the address of the gateway.
+    in_pod("ip neighbor flush dev eth0", "");
+    let before = drops();
+    allowed.iter().for_each(|frame| drop(in_pod(SEND_FRAME, frame)));
+    for (count, (case, frame)) in (before + 1..).zip(forged) {
+        in_pod(SEND_FRAME, &frame);
+        assert_eq!(until(|| async { Some(drops()).filter(|drops| *drops >= count) }).await, Some(count), "{case}");
+    }
+    let bridge = Command::new("ip").args(["-details", "link", "show", BRIDGE]).output().unwrap();
+    assert!(String::from_utf8_lossy(&bridge.stdout).contains("mcast_snooping 0"), "{bridge:?}");
 }
 
 async fn only_a_complete_id_finds_an_image(client: &Client, id: &str) {
@@ -232,10 +321,14 @@ async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, Cancel
     (client, running, stop)
 }
 
+fn namespace_of_pod(directory: &Path) -> PathBuf {
+    let mut namespaces = std::fs::read_dir(directory.join("state/io.containerd.grpc.v1.cri/netns")).unwrap();
+    namespaces.next().unwrap().unwrap().path()
+}
+
 /// Sends a datagram out of the only pod, in a way that needs no capability.
 fn send_from(directory: &Path, source: &str) -> Result<(), ErrorKind> {
-    let mut namespaces = std::fs::read_dir(directory.join("state/io.containerd.grpc.v1.cri/netns")).unwrap();
-    let namespace = File::open(namespaces.next().unwrap().unwrap().path()).unwrap();
+    let namespace = File::open(namespace_of_pod(directory)).unwrap();
     let send = || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
         let socket = rustix::net::socket(AddressFamily::INET6, SocketType::DGRAM, None).unwrap();

@@ -1,10 +1,10 @@
 //! Computes the privileges and resource limits of a container from its own settings and those of its pod. Pure.
 
-use crate::pods::observed::{containers, is_sidecar};
+use crate::pods::observed::{containers, is_sidecar, long_running};
 use crate::pods::resources::{Size, qos_class, unclaimed_memory_bytes};
 use crate::static_pods::is_static;
 use api_client::volumes::annotation;
-use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, SELinuxOptions, SecurityContext};
+use k8s_openapi::api::core::v1::{AppArmorProfile, Capabilities, Container, Pod, SELinuxOptions, SecurityContext};
 use node_cri::{Image, Profile, Resources, SeLinux, Security};
 use std::path::Path;
 
@@ -33,6 +33,7 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
     groups.extend(of_pod.fs_group.filter(|group| !groups.contains(group)));
     Security {
         privileged: is_privileged(container.security_context.as_ref()),
+        needs_frame_filter: needs_frame_filter(pod, &capabilities),
         add_capabilities: capabilities.add.unwrap_or_default(),
         drop_capabilities: capabilities.drop.unwrap_or_default(),
         run_as_user: own.run_as_user.or(of_pod.run_as_user),
@@ -47,6 +48,19 @@ pub fn security(pod: &Pod, container: &Container, root: &Path) -> Security {
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         pid_target: None,
     }
+}
+
+/// True for a container with `NET_RAW`, which runtimes grant by default. A pod that may configure its network while it runs gets no filter,
+/// because routers and virtual machines send from other addresses.
+fn needs_frame_filter(pod: &Pod, own: &Capabilities) -> bool {
+    let includes = |list: &Option<Vec<String>>, name: &str| {
+        list.iter().flatten().any(|one| one.eq_ignore_ascii_case(name) || one.eq_ignore_ascii_case("ALL"))
+    };
+    let is_admin = |context: &SecurityContext| {
+        is_privileged(Some(context)) || context.capabilities.as_ref().is_some_and(|all| includes(&all.add, "NET_ADMIN"))
+    };
+    (includes(&own.add, "NET_RAW") || !includes(&own.drop, "NET_RAW"))
+        && !pod.spec.iter().flat_map(long_running).filter_map(|one| one.security_context.as_ref()).any(is_admin)
 }
 
 pub(super) fn is_privileged(context: Option<&SecurityContext>) -> bool {
@@ -248,5 +262,29 @@ mod tests {
             assert!(check(json!({}), Some(uid), "").is_err(), "{uid}");
         }
         assert!(check(json!({}), None, "nobody").unwrap_err().contains("image has non-numeric user (nobody)"));
+    }
+
+    #[test]
+    fn frames_are_filtered_for_net_raw_unless_the_pod_may_configure_its_network() {
+        let admin = json!({"capabilities": {"add": ["NET_ADMIN"]}});
+        for (own, other, wanted) in [
+            (json!({}), json!({}), true),
+            // containerd adds the prefix itself, so this name drops nothing.
+            (json!({"drop": ["CAP_NET_RAW"]}), json!({}), true),
+            (json!({"drop": ["ALL"], "add": ["net_raw"]}), json!({}), true),
+            (json!({"drop": ["ALL"]}), json!({}), false),
+            (json!({}), json!({"name": "init", "securityContext": admin}), true),
+            (json!({}), json!({"name": "sidecar", "restartPolicy": "Always", "securityContext": admin}), false),
+            (
+                json!({}),
+                json!({"name": "sidecar", "restartPolicy": "Always", "securityContext": {"privileged": true}}),
+                false,
+            ),
+        ] {
+            let app = container(json!({"securityContext": {"capabilities": own}}));
+            let spec = json!({"containers": [app], "initContainers": [other]});
+            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            assert_eq!(security(&pod, &app, Path::new("/")).needs_frame_filter, wanted, "{own} {other}");
+        }
     }
 }

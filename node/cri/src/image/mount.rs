@@ -1,4 +1,4 @@
-//! Mounts images with `ctr`. containerd supports the image volumes of CRI only since version 2.1.
+//! Mounts and lists images with `ctr`. containerd supports the image volumes of CRI only since version 2.1.
 
 use super::{Importer, NAMESPACE};
 use crate::runtime::{Error, ErrorKind, Result};
@@ -15,20 +15,29 @@ impl Importer {
         let target = target.to_string_lossy();
         self.run_ctr(&["images", "mount", image, &target]).await?;
         // Without the label, containerd removes the snapshot after a day.
-        self.run_ctr(&["snapshots", "label", &target, "containerd.io/gc.root=volume"]).await
+        self.run_ctr(&["snapshots", "label", &target, "containerd.io/gc.root=volume"]).await.map(drop)
     }
 
     pub(crate) async fn unmount(&self, target: &Path) -> Result<()> {
-        self.run_ctr(&["images", "unmount", "--rm", &target.to_string_lossy()]).await
+        self.run_ctr(&["images", "unmount", "--rm", &target.to_string_lossy()]).await.map(drop)
     }
 
-    async fn run_ctr(&self, arguments: &[&str]) -> Result<()> {
+    /// The IDs of all images. CRI stores each of them as a further name of its image.
+    pub(crate) async fn image_ids(&self) -> Result<Vec<String>> {
+        let names = self.run_ctr(&["images", "list", "--quiet"]).await?;
+        Ok(names.lines().filter(|name| name.starts_with("sha256:")).map(str::to_owned).collect())
+    }
+
+    async fn run_ctr(&self, arguments: &[&str]) -> Result<String> {
         let failed = |cause: &str| Error::new(ErrorKind::Other, format!("ctr {}: {cause}", arguments.join(" ")));
         let mut command = Command::new(&self.ctr);
         command.arg("-a").arg(&self.socket).args(["-n", NAMESPACE]).args(arguments);
         command.env("CONTAINERD_SNAPSHOTTER", self.snapshotter).kill_on_drop(true);
         let output = tokio::time::timeout(COMMAND_MAX, command.output()).await.map_err(|_| failed("timed out"))?;
         let output = output.map_err(|error| failed(&error.to_string()))?;
-        if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim())) }
+        if !output.status.success() {
+            return Err(failed(String::from_utf8_lossy(&output.stderr).trim()));
+        }
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

@@ -115,6 +115,25 @@ async fn an_image_that_is_pulled_with_credentials_of_the_node_is_available_to_al
     assert_eq!(outcome_without_pull(&api, "b").await, "running");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_slow_pull_tries_no_further_credentials_after_an_hour() {
+    let mut owner = pod("p");
+    owner["spec"]["enableServiceLinks"] = json!(false);
+    owner["spec"]["containers"][0]["image"] = json!("missing");
+    owner["spec"]["imagePullSecrets"] = json!([{"name": "1"}, {"name": "2"}, {"name": "3"}]);
+    let [first, second, third] = ["1", "2", "3"].map(|name| {
+        let mut secret = pull_secret(name, name);
+        secret["metadata"]["name"] = json!(name);
+        ("secrets", secret)
+    });
+    let api = FakeApi::new([("nodes", node()), ("pods", owner), first, second, third]);
+    let runtime = FaultyRuntime::new();
+    runtime.inject("pull_image", Fault::Takes(Duration::from_secs(31 * 60)));
+    let _node = start_real_node(&api, &runtime).await;
+    api.until(|write| write.body["status"].to_string().contains("ErrImagePull").then_some(())).await;
+    assert_eq!(runtime.pull_users.lock().len(), 2);
+}
+
 /// Starts a node whose pull of the private image `web` never ends.
 async fn start_endless_pull() -> (FaultyRuntime, FakeApi, (tempfile::TempDir, Supervisor)) {
     let (runtime, api) = (FaultyRuntime::new(), api_with_private_image());

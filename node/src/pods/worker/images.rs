@@ -15,6 +15,8 @@ use std::time::Duration;
 const BACKOFF_FIRST_SECONDS: i64 = 10;
 /// Longest delay between two pulls, as in the kubelet.
 const BACKOFF_MAX_SECONDS: i64 = 300;
+/// After this time a pull tries no further credentials. While it runs, no pod can use an image that was imported after its start.
+const ATTEMPTS_TIME_MAX: Duration = Duration::from_secs(60 * 60);
 
 const INSPECT_FAILED: &str = "InspectFailed";
 
@@ -195,7 +197,8 @@ impl Worker {
         }
         let (mut errors, mut is_pulled, mut is_for_all) = (Vec::<String>::new(), false, false);
         let (mut id, mut grants) = (None::<String>, None::<[String; 2]>);
-        for (index, one) in tries.enumerate() {
+        let began = tokio::time::Instant::now();
+        for (index, one) in tries.enumerate().take_while(|_| began.elapsed() < ATTEMPTS_TIME_MAX) {
             match runtime.pull_image(image, one).await {
                 Err(error) => add_error(&mut errors, pull_error_message(&error.message)),
                 Ok(_) => {
