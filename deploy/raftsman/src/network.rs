@@ -253,6 +253,7 @@ async fn proxy_options(config: &Config, servers: &[SocketAddr]) -> node_proxy::O
         pod_cidrs: config.node.pod_cidr.iter().flat_map(|ranges| ranges.iter()).collect(),
         has_foreign_cni: has_foreign_cni(config),
         reserved_ports: reserved_ports(config),
+        tunnel_port: Some(node::pod_network::VXLAN_PORT),
         api_servers: servers.to_vec(),
         local_api: is_hidden.then(|| SocketAddr::new(config.bind_address, config.secure_port)),
     }

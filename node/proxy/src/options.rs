@@ -19,6 +19,8 @@ pub struct Options {
     pub has_foreign_cni: bool,
     /// Ports that the cluster and its machines need, and that `externalIPs` cannot take over.
     pub reserved_ports: Vec<u16>,
+    /// The UDP port of VXLAN. Endpoints with it are ignored; otherwise a pod could send VXLAN packets with the address of its node.
+    pub tunnel_port: Option<u16>,
     /// The addresses at which an agent reaches the API. `externalIPs` cannot take them over either.
     pub api_servers: Vec<SocketAddr>,
     /// An API server on this machine that is no endpoint of the Service `kubernetes`, because it listens on a loopback address

@@ -101,7 +101,7 @@ impl Planner<'_> {
             let protocol = Protocol::parse(port.protocol.as_deref());
             let (Some(protocol), Some(number)) = (protocol, port_number(Some(port.port))) else { continue };
             plan.cost += search_cost;
-            let endpoints = Endpoints::of(self.slices, port, family, &self.options.node_name, self.zone);
+            let endpoints = Endpoints::of(self.slices, port, family, self.options, self.zone);
             ready_here.extend(endpoints.ready_here());
             let (mut anywhere, here) = (endpoints.anywhere(), endpoints.here());
             if anywhere.is_empty() {

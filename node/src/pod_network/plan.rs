@@ -143,7 +143,8 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 }
 
 /// Replaces the table in one transaction. Packets that leave the network of pods get the node's address. VXLAN has no
-/// authentication, so only nodes may send it, and not pods with the address of their node.
+/// authentication, so only nodes may send it, and not pods with the address of their node. Nor may a Service lead to its port.
+/// Masqueraded packets with that source port are dropped, because conntrack would confuse their flow with that of a tunnel.
 ///
 /// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
 /// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
@@ -171,11 +172,16 @@ fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr
         let nodes = tunneled.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         text += &format!(
             "chain input {{\ntype filter hook input priority filter\n\
+             iifname \"{VXLAN}\" icmpv6 type {{ nd-router-advert, nd-redirect }} drop\n\
              udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" drop\n\
+             udp dport {VXLAN_PORT} ct status dnat drop\n\
              udp dport {VXLAN_PORT} {ip} daddr != {address} drop\n\
              udp dport {VXLAN_PORT} {ip} saddr != {{ {nodes} }} drop\n}}\n\
              chain forward {{\ntype filter hook forward priority filter\n\
-             udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" {ip} daddr {{ {nodes} }} drop\n}}\n"
+             udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" {ip} daddr {{ {nodes} }} drop\n\
+             udp dport {VXLAN_PORT} ct status dnat {ip} daddr {{ {nodes} }} drop\n}}\n\
+             chain masqueraded {{\ntype filter hook postrouting priority srcnat + 10\n\
+             udp sport {VXLAN_PORT} ct status snat {ip} daddr {{ {nodes} }} drop\n}}\n"
         );
     }
     text + "}\n"

@@ -49,6 +49,13 @@ fn vxlan_is_accepted_only_at_the_address_of_the_node() {
 }
 
 #[test]
+fn the_rules_drop_router_advertisements_from_vxlan() {
+    let plan = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[peer("198.51.100.1", "10.42.1.0/24")], &[], &[]);
+    let rule = "iifname \"raftsman-vxlan\" icmpv6 type { nd-router-advert, nd-redirect } drop";
+    assert!(plan.rules.contains(rule), "{}", plan.rules);
+}
+
+#[test]
 fn pods_cannot_use_the_loopback_addresses_of_the_node() {
     let plan = Plan::new(&peer("127.0.0.1", "10.42.0.0/24"), &[], &[], &[]);
     for field in ["saddr", "daddr"] {
@@ -73,4 +80,50 @@ async fn a_failed_first_run_of_nft_is_repeated_before_the_cni_plugin_masquerades
         let filtered = masquerading.run_nft(|| std::future::ready(results.next().unwrap_or(Ok(String::new())))).await;
         assert_eq!(masquerading.needs_plugin(&filtered), needs_plugin, "{failures}");
     }
+}
+
+/// Applies the rules `$0` on a node between a pod and a peer. Prints the lengths of the UDP packets that the node and the peer receive.
+const TRANSLATED_VXLAN: &str = r#"
+mount -t tmpfs none /run
+connect() {
+    ip netns add $1
+    ip link add name $2 up type veth peer name eth0 netns $1
+    ip address add $3.1/24 dev $2
+    ip netns exec $1 sh -ec "ip link set eth0 up; ip address add $3.2/24 dev eth0; ip route add default via $3.1"
+}
+connect pod raftsman0 10.42.0
+connect peer eth0 192.0.2
+echo 1 >/proc/sys/net/ipv4/ip_forward
+count='table ip count { set lengths { typeof udp length; flags dynamic; }
+    chain input { type filter hook input priority 200; add @lengths { udp length }; }; }'
+ip netns exec peer nft "$count"
+nft "$0 $count"
+nft 'table ip services {
+    chain pre { type nat hook prerouting priority dstnat; udp dport 3 dnat to 192.0.2.1:8472; udp dport 4 dnat to 192.0.2.2:8472; }
+    chain post { type nat hook postrouting priority srcnat; udp dport 2 masquerade to :8472; ct status dnat masquerade; }; }'
+send() { ip netns exec $1 bash -c "head -c $(($3 - 8)) /dev/zero >/dev/udp/$2"; }
+lengths() { "$@" nft list set ip count lengths | grep elements | grep -o '[0-9]*' | sort | xargs; }
+for attempt in $(seq 600); do
+    send pod 192.0.2.2/2 12
+    send peer 192.0.2.1/3 13
+    send peer 192.0.2.1/4 14
+    send peer 192.0.2.1/8472 20
+    send pod 192.0.2.2/1 21
+    case "$(lengths) $(lengths ip netns exec peer)" in *20*21) break ;; esac
+    sleep 0.1
+done
+echo "node: $(lengths), peer: $(lengths ip netns exec peer)"
+"#;
+
+#[test]
+fn translated_flows_between_nodes_cannot_use_the_port_of_vxlan() {
+    if std::env::var_os("RAFTSMAN_E2E_NO_CONTAINERS").is_some() || !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: network namespaces need root");
+    }
+    let other = Peer { needs_vxlan: true, ..peer("192.0.2.2", "10.42.1.0/24") };
+    let rules = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[other], &[], &[]).rules;
+    let mut script = std::process::Command::new("unshare");
+    let output = script.args(["--net", "--mount", "sh", "-ec", TRANSLATED_VXLAN, &rules]).output().unwrap();
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert_eq!(stdout, "node: 20, peer: 21\n", "{stderr}");
 }

@@ -27,8 +27,9 @@ pub(crate) enum Direction {
 pub(crate) type Isolated = BTreeSet<(Direction, IpAddr)>;
 
 /// The node itself reaches all its pods, which probes need. All pods reach its DNS server, which no policy can select by labels.
-/// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge. The bridge passes
-/// broadcast and multicast packets to all pods, and the rules cannot see to which one.
+/// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge, as is the source `::`.
+/// The bridge passes broadcast and multicast packets to all pods, and the rules cannot see to which one. `to-all` recognizes them by the MAC address
+/// and by the IP address, which a pod with `NET_RAW` can combine freely. Neighbor discovery is allowed unless it was routed.
 ///
 /// Also returns the namespaces whose last rules are left out because of their limit.
 pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String, Vec<&'a str>) {
@@ -46,19 +47,24 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
     let sets = builder.declarations;
     let from_pod = builder.from_pod + &isolating(&isolated, Direction::Egress, "saddr");
     let to_pod = builder.to_pod + &isolating(&isolated, Direction::Ingress, "daddr");
-    let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 meta pkttype { broadcast, multicast } drop" };
+    let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 jump to-all" };
     // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
     let has_ipv6 = isolated.iter().any(|(_, address)| address.is_ipv6());
     let forged = if has_ipv6 { "" } else { "iifname raftsman0 ip6 daddr ff00::/8 drop" };
     let always = "ct state established,related accept
-        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
+        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept
         iifname raftsman0 ip6 saddr fe80::/10 drop
+        iifname raftsman0 ip6 saddr :: drop
         iifname raftsman0 ip6 daddr fe80::/10 drop";
     let table = format!(
         "table {TABLE} {{
     {sets}
     chain from-pod {{\n{from_pod}}}
     chain to-pod {{\n{to_pod}}}
+    chain to-all {{
+        meta pkttype {{ broadcast, multicast }} drop
+        fib daddr type {{ broadcast, multicast }} drop
+    }}
     chain forward {{
         type filter hook forward priority -10;
         {always}
@@ -87,6 +93,7 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
         meta mark & {IPVS_MASK} != {IPVS_MARK} accept
         ct state established,related accept
         ip6 saddr fe80::/10 drop
+        ip6 saddr :: drop
         jump from-pod
         jump to-pod
     }}

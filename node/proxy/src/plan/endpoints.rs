@@ -1,6 +1,7 @@
 //! Selects the endpoints of a port that get new connections, by their conditions and hints.
 
 use super::{addresses, port_number};
+use crate::Options;
 use crate::route::{BACKENDS_MAX, Backend, Family, Protocol};
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
@@ -24,9 +25,10 @@ impl Endpoints {
         slices: &[Arc<EndpointSlice>],
         port: &ServicePort,
         family: Family,
-        node: &str,
+        options: &Options,
         zone: Option<&str>,
     ) -> Self {
+        let (node, is_udp) = (&options.node_name, Protocol::parse(port.protocol.as_deref()) == Some(Protocol::Udp));
         let is_same = |other: &&EndpointPort| {
             other.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
                 && Protocol::parse(other.protocol.as_deref()) == Protocol::parse(port.protocol.as_deref())
@@ -35,7 +37,9 @@ impl Endpoints {
         // A name of the type FQDN can look like an address, but has not been validated as one.
         for slice in slices.iter().filter(|slice| slice.address_type != "FQDN" && !is_headless(slice)) {
             let target = slice.ports.iter().flatten().find(is_same).and_then(|target| port_number(target.port));
-            let Some(target) = target else { continue };
+            let Some(target) = target.filter(|target| !is_udp || Some(*target) != options.tunnel_port) else {
+                continue;
+            };
             for endpoint in slice.endpoints.iter().flatten() {
                 let ip = addresses(endpoint.addresses.iter()).next();
                 let ip = ip.filter(|ip| Family::of(*ip) == family && !ip.is_loopback() && !ip.is_multicast());

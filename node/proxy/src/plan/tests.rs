@@ -137,3 +137,14 @@ fn slices_with_the_headless_label_are_ignored() {
         assert_eq!(plan.routes.values().flat_map(Route::all_backends).count(), wanted);
     }
 }
+
+#[test]
+fn the_port_of_the_tunnels_is_no_endpoint() {
+    let options = Options { tunnel_port: Some(8472), ..Options::default() };
+    for (protocol, port, backends) in [("UDP", 8472, 0), ("UDP", 8473, 1), ("TCP", 8472, 1)] {
+        let service = json!({"spec": {"clusterIPs": ["10.96.0.5"], "ports": [{"port": 80, "protocol": protocol}]}});
+        let slice = json!({"addressType": "IPv4", "ports": [{"port": port, "protocol": protocol}], "endpoints": [{"addresses": ["192.0.2.2"]}]});
+        let plan = plan(&from_value(service).unwrap(), &[Arc::new(from_value(slice).unwrap())], &options, None);
+        assert_eq!(plan.routes.values().flat_map(Route::all_backends).count(), backends, "{protocol} {port}");
+    }
+}

@@ -101,7 +101,11 @@ impl Lab {
 
     /// Runs a script on the node.
     pub(super) fn shell(&self, script: &str) -> String {
-        self.on("node", || shell(script, "sh"))
+        self.shell_on("node", script)
+    }
+
+    pub(super) fn shell_on(&self, host: &str, script: &str) -> String {
+        self.on(host, || shell(script, "sh"))
     }
 
     /// The response to a TCP connection. Waits until the port is open.

@@ -107,6 +107,74 @@ fn broadcasts_do_not_reach_isolated_pods() {
     assert_eq!(addresses.map(reaches_a), [false; 3]);
 }
 
+/// Returns a function that sends a frame from `b` to the MAC address of `a`. Its argument is the frame from the EtherType on, in
+/// hexadecimal. It returns true if a UDP socket of `a` with this address receives the packet.
+fn packet_sender(lab: &Lab, address: &str) -> impl Fn(&str) -> bool {
+    // 17 is `AF_PACKET`, and 3 is `SOCK_RAW`.
+    const SEND: &str =
+        r#"socket(S, 17, 3, 0) and send(S, pack("H*", $ARGV[1]), 0, pack("S n i x12", 17, 0, $ARGV[0])) or die $!"#;
+    lab.shell_on("a", "ip link set eth0 address 02:00:00:00:00:0a");
+    let socket = lab.on("a", || std::net::UdpSocket::bind(address).unwrap());
+    socket.set_read_timeout(Some(BRIEF)).unwrap();
+    move |packet| {
+        // Discards late packets of earlier calls.
+        while socket.recv(&mut [0]).is_ok() {}
+        let index = "$(ip -o link show eth0 | cut -d: -f1)";
+        lab.shell_on("b", &format!("perl -e '{SEND}' {index} 02000000000a02000000000b{packet}"));
+        socket.recv(&mut [0]).is_ok()
+    }
+}
+
+#[test]
+fn an_isolated_pod_cannot_send_packets_without_a_source() {
+    let Some(lab) = Lab::new("no-source") else { return };
+    let send = packet_sender(&lab, "[::]:8082");
+    // An empty UDP packet from `::` to fd42::2.
+    let packet = format!("86dd6000000000081140{:032}fd42000000000000000000000000000200011f920008e306", 0);
+    until(|| send(&packet).then_some(()).ok_or("not received"));
+    let policy = json!({"pods": {"node": ["fd42::3"]}, "egress": []});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
+    assert!(!send(&packet));
+}
+
+#[test]
+fn broadcasts_for_the_mac_address_of_an_isolated_pod_do_not_reach_it() {
+    let Some(lab) = Lab::new("unicast-mac") else { return };
+    let send = packet_sender(&lab, "0.0.0.0:8082");
+    // An empty UDP packet from 10.42.0.3, with the checksum of its header.
+    let reaches_a = |(destination, checksum)| {
+        send(&format!("08004500001c000000004011{checksum}0a2a0003{destination}00011f9200080000"))
+    };
+    // 10.42.0.255, 255.255.255.255 and 224.0.0.1.
+    let all = [("0a2a00ff", "657c"), ("ffffffff", "70a5"), ("e0000001", "90a3")];
+    for packet in all {
+        until(|| reaches_a(packet).then_some(()).ok_or(packet));
+    }
+    let policy = json!({"pods": {"node": ["10.42.0.2"]}, "ingress": []});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
+    assert_eq!(all.map(reaches_a), [false; 3]);
+}
+
+#[test]
+fn an_isolated_pod_cannot_send_neighbor_solicitations_to_other_networks() {
+    let Some(lab) = Lab::new("routed-discovery") else { return };
+    let policy = json!({"pods": {"node": ["fd42::3"]}, "egress": []});
+    lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
+    let record = "table ip6 t { set sources { type ipv6_addr; flags dynamic; }
+        chain c { type filter hook input priority 0; icmpv6 type 135 add @sources { ip6 saddr }; }; }";
+    lab.shell_on("outside", &format!("nft '{record}'"));
+    let send = r#"use Socket ":all"; socket(S, AF_INET6, SOCK_RAW, 58) and setsockopt(S, 41, IPV6_UNICAST_HOPS, 255)
+        and send(S, pack("C x23", 135), 0, pack_sockaddr_in6(0, inet_pton(AF_INET6, "2001:db8::9"))) or die $!"#;
+    let sources = until(|| {
+        for pod in ["b", "c"] {
+            lab.shell_on(pod, &format!("perl -e '{send}'"));
+        }
+        let sources = lab.shell_on("outside", "nft list set ip6 t sources");
+        if sources.contains("fd42::4") { Ok(sources) } else { Err(sources) }
+    });
+    assert!(!sources.contains("fd42::3"), "{sources}");
+}
+
 #[test]
 fn an_isolated_pod_without_an_ipv6_address_cannot_send_multicast_from_a_forged_one() {
     let Some(lab) = Lab::new("forged") else { return };

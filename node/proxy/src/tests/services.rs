@@ -389,6 +389,7 @@ impl<'a> Node<'a> {
             pod_cidrs: Vec::new(),
             has_foreign_cni: false,
             reserved_ports: Vec::new(),
+            tunnel_port: None,
             api_servers: Vec::new(),
             local_api: "127.0.0.1:6443".parse().ok(),
         };
