@@ -72,6 +72,17 @@ need_cargo() {
     command -v cargo >/dev/null || fail "cargo is missing: install Rust with rustup, then run this again"
 }
 
+# forget_other_checkout PROFILE: removes the builds of this workspace if another checkout has made them, but keeps dependencies.
+# cargo compares only the times of files, so it would take them for builds of this checkout.
+forget_other_checkout() {
+    local record=$CARGO_TARGET_DIR/checkout-of-$1
+    if [ -f "$record" ] && [ "$(cat "$record")" != "$repo" ]; then
+        (cd "$repo" && cargo clean --quiet --workspace --profile "$1")
+    fi
+    mkdir -p "$CARGO_TARGET_DIR"
+    echo "$repo" >"$record"
+}
+
 # The folder with the RocksDB archive that tests and release builds link.
 rocksdb_dir() {
     echo "$RAFTSMAN_CACHE/rocksdb/$(sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' "$repo/Cargo.lock")"

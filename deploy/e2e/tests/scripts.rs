@@ -378,6 +378,21 @@ timeout 120 sh -c 'until [ -e "$RAFTSMAN_CACHE/xtask" ]; do sleep 0.1; done' && 
 }
 
 #[test]
+fn the_builds_of_another_checkout_are_not_used() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add("cargo", r#"echo "cargo $*" >&2"#)?;
+    let cleans = || -> Result<bool> {
+        let output = programs.script("build").output()?;
+        ensure!(output.status.success(), "{}", text(&output));
+        Ok(text(&output).contains("cargo clean --quiet --workspace --profile up\n"))
+    };
+    ensure!(!cleans()? && !cleans()?, "the builds of this checkout were removed");
+    fs::write(programs.path("cache/target/checkout-of-up"), "/other\n")?;
+    ensure!(cleans()? && !cleans()?, "the builds of another checkout were not removed exactly once");
+    Ok(())
+}
+
+#[test]
 fn packages_hold_program_unit_configuration_and_completion() -> Result<()> {
     let programs = Programs::new()?;
     // Nothing is missing. dpkg-shlibdeps needs the real program.
