@@ -76,7 +76,8 @@ need_cargo() {
 # cargo compares only the times of files, so it would take them for builds of this checkout.
 forget_other_checkout() {
     local record=$CARGO_TARGET_DIR/checkout-of-$1
-    if [ -f "$record" ] && [ "$(cat "$record")" != "$repo" ]; then
+    if [ -f "$record" ]; then
+        [ "$(cat "$record")" != "$repo" ] || return 0
         (cd "$repo" && cargo clean --quiet --workspace --profile "$1")
     fi
     mkdir -p "$CARGO_TARGET_DIR"
