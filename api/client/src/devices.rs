@@ -8,6 +8,8 @@ use k8s_openapi::api::resource::v1::{
 
 /// Keeps a claim while it has devices.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+/// ResourceClaims of one pod. The scheduler checks each for every node and writes it before the binding; the node records each.
+pub const CLAIMS_MAX: usize = 256;
 
 /// Driver, pool and name of a device.
 pub type DeviceId<'a> = (&'a str, &'a str, &'a str);

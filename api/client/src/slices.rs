@@ -14,10 +14,14 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The selector of `default/kubernetes` is ignored. Agents read the addresses of the servers from its endpoints, and any user who may
 /// edit Services in `default` could replace them.
 pub fn has_endpoints(service: &Service) -> bool {
-    let metadata = &service.metadata;
-    let is_api = metadata.namespace.as_deref() == Some("default") && metadata.name.as_deref() == Some("kubernetes");
-    let Some(spec) = service.spec.as_ref().filter(|_| !is_api) else { return false };
+    let Some(spec) = service.spec.as_ref().filter(|_| !is_api(service)) else { return false };
     spec.type_.as_deref() != Some("ExternalName") && spec.selector.as_ref().is_some_and(|selector| !selector.is_empty())
+}
+
+/// True for the Service through which pods reach the API server.
+pub fn is_api(service: &Service) -> bool {
+    let metadata = &service.metadata;
+    metadata.namespace.as_deref() == Some("default") && metadata.name.as_deref() == Some("kubernetes")
 }
 
 pub fn of_service(slices: &Index<EndpointSlice>, service: &Key) -> Vec<Arc<EndpointSlice>> {

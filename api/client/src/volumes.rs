@@ -28,6 +28,8 @@ pub const PROVISIONER: [&str; 2] =
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Keeps a volume object until its provisioner has removed the data (external-provisioner uses the same name).
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+/// Finalizer that keeps a deleted claim while pods use it.
+pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// Label of a node by which the volumes of the built-in provisioner are bound to it.
 pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Annotation with the class, which takes precedence over the field.

@@ -87,9 +87,10 @@ fn bound_claim_step(state: &ClaimState<'_>, named: &str) -> ClaimStep {
     ClaimStep::Lost("ClaimMisbound", message)
 }
 
-/// True if a claim that is marked as bound gets the volume that it names. Its owner can set that mark. Unlike in
-/// kube-controller-manager, a free volume must therefore have no storage class and no attributes class that the claim lacks,
-/// because quotas charge those of the claim.
+/// True if a claim that is marked as bound gets the volume that it names.
+///
+/// The owner of a claim can set that mark, and quotas charge only the classes of the claim. So if a free volume has a storage class or an
+/// attributes class, the claim must have the same one. kube-controller-manager does not check this.
 pub(super) fn may_keep(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     if let Some(reference) = claim_of(volume) {
         return reference.uid == claim.metadata.uid;

@@ -4,7 +4,7 @@ use crate::objects::{is_terminating, name, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-pub(super) const CLAIM: &str = "kubernetes.io/pvc-protection";
+pub(super) const CLAIM: &str = api_client::volumes::CLAIM_PROTECTION;
 pub(super) const VOLUME: &str = "kubernetes.io/pv-protection";
 pub(super) const CLASS: &str = "kubernetes.io/vac-protection";
 

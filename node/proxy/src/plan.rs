@@ -7,6 +7,7 @@ mod tests;
 use crate::route::{Backend, Family, Frontend, Origin, Protocol, Route};
 use crate::{Options, affinity, host};
 use api_client::Key;
+use api_client::slices::is_api;
 use endpoints::Endpoints;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
@@ -111,7 +112,7 @@ impl Planner<'_> {
             let common =
                 Route { has_endpoints: !anywhere.is_empty(), affinity_seconds, affinity_set, ..Route::default() };
             let backends = if is_local(&spec.internal_traffic_policy) { &here } else { &anywhere }.clone();
-            let origin = if index == 0 && self.is_api() { Origin::ApiClusterIp } else { Origin::ClusterIp };
+            let origin = if index == 0 && is_api(self.service) { Origin::ApiClusterIp } else { Origin::ClusterIp };
             plan.add(cluster_ip, number, protocol, Route { origin, backends, ..common.clone() })?;
 
             let external = is_local(&spec.external_traffic_policy).then_some(here);
@@ -147,16 +148,10 @@ impl Planner<'_> {
             || api_servers.iter().any(|server| server.port() == port && (is_everywhere || server.ip() == ip))
     }
 
-    /// True for the Service through which pods reach the API server.
-    fn is_api(&self) -> bool {
-        let metadata = &self.service.metadata;
-        metadata.namespace.as_deref() == Some("default") && metadata.name.as_deref() == Some("kubernetes")
-    }
-
     /// The backend of the Service `kubernetes` for [`Options::local_api`]. A loopback address gets a relay, which only this
     /// node and its pods may use.
     fn local_api(&self, cluster_ip: IpAddr, plan: &mut Plan) -> Option<Backend> {
-        let api = self.options.local_api.filter(|_| self.is_api())?;
+        let api = self.options.local_api.filter(|_| is_api(self.service))?;
         let ip = host::local_address(cluster_ip);
         if !api.ip().is_unspecified() {
             let sources = Family::of(ip).select(&self.options.pod_cidrs).map(|pods| vec![pods, ip.into()]);

@@ -16,15 +16,13 @@ use crate::api_request::request;
 use crate::locks::Locks;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;
+use api_client::devices::CLAIMS_MAX;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// Claims of one pod. The scheduler has the same limit, but a pod with a `nodeName` bypasses it.
-const CLAIMS_MAX: usize = 256;
 
 pub(crate) struct Dra {
     client: Client,
@@ -52,6 +50,7 @@ impl Dra {
         let api: Api<ResourceClaim> =
             Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
         let references = dra_claims::distinct(dra_claims::references(pod)?);
+        // A pod with a `nodeName` bypasses this check in the scheduler.
         if references.len() > CLAIMS_MAX {
             return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
         }

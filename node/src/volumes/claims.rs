@@ -8,7 +8,9 @@ use crate::pods::ephemeral;
 use crate::pods::observed::containers;
 use api_client::key::escape;
 use api_client::selector::matches_term;
-use api_client::volumes::{PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name};
+use api_client::volumes::{
+    CLAIM_PROTECTION, PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name,
+};
 use k8s_openapi::api::core::v1::{
     NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec,
     PersistentVolumeClaimStatus, Pod, VolumeResourceRequirements,
@@ -24,8 +26,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Annotation that preceded `mountOptions`.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
-/// Finalizer that keeps a deleted claim while pods use it.
-const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
 /// The result of [`fetch`].
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
     if claim.is_ephemeral {
         check_owner(&found, pod).map_err(failed)?;
     }
-    if found.metadata.deletion_timestamp.is_some() && !found.finalizers().iter().any(|name| name == PROTECTION) {
+    if found.metadata.deletion_timestamp.is_some() && !found.finalizers().iter().any(|name| name == CLAIM_PROTECTION) {
         return Err(failed("PVC is being deleted".to_owned()));
     }
     if !is_bound(&found) {

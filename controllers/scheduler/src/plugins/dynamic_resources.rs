@@ -25,7 +25,7 @@ use crate::node_view::NodeView;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
 use api_client::Key;
-use api_client::devices::{ClaimName, allocation, claims_of_pod, consumers, is_reserved_for};
+use api_client::devices::{CLAIMS_MAX, ClaimName, allocation, claims_of_pod, consumers, is_reserved_for};
 use inventory::{Usage, selects_node};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim};
@@ -40,8 +40,6 @@ use std::sync::Arc;
 
 /// Limit of the API for `status.reservedFor`.
 const CONSUMERS_MAX: usize = 256;
-/// Claims of one pod. Each is checked for every node, and written before the pod is bound.
-const CLAIMS_MAX: usize = 256;
 const UNAVAILABLE: &str = "resourceclaim not available on the node";
 
 pub struct DynamicResources(pub Arc<Reservations>);

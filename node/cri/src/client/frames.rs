@@ -117,7 +117,8 @@ impl Port {
         run(command(tc).args(["qdisc", "replace", "dev", &self.name, "clsact"])).await?;
         let place = ["filter", "replace", "dev", &self.name, "ingress", "priority", "1", "handle", "1"];
         run(command(tc).args(place).args(["bpf", "direct-action", "bytecode", &self.bytecode()])).await?;
-        // With snooping, an MLD query that other pods ignore makes the bridge stop passing neighbor solicitations to them.
+        // With snooping, the bridge stops passing neighbor solicitations to pods that have not responded to an MLD query.
+        // A pod could forge a query that the others ignore.
         run(command(ip).args(["link", "set", BRIDGE, "type", "bridge", "mcast_snooping", "0"])).await
     }
 

@@ -27,9 +27,11 @@ pub(crate) enum Direction {
 pub(crate) type Isolated = BTreeSet<(Direction, IpAddr)>;
 
 /// The node itself reaches all its pods, which probes need. All pods reach its DNS server, which no policy can select by labels.
-/// Pods also have link-local IPv6 addresses that no policy knows, so these are useless on the pods' bridge, as is the source `::`.
-/// The bridge passes broadcast and multicast packets to all pods, and the rules cannot see to which one. `to-all` recognizes them by the MAC address
-/// and by the IP address, which a pod with `NET_RAW` can combine freely. Neighbor discovery is allowed unless it was routed.
+/// No policy knows the link-local IPv6 addresses of pods or the source `::`, so such packets are dropped on the pods' bridge.
+/// Neighbor discovery is allowed unless it was routed.
+///
+/// The bridge passes broadcast and multicast packets to all pods, and the rules cannot see to which one. `to-all` checks both their MAC
+/// address and their IP address, because a pod with `NET_RAW` can combine these freely.
 ///
 /// Also returns the namespaces whose last rules are left out because of their limit.
 pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String, Vec<&'a str>) {
