@@ -52,26 +52,31 @@ fn is_empty(value: &Value) -> bool {
 /// Merges lists by the identity of their items. Items of the configuration get its order; others stay where they are relative
 /// to them. The order is that of structured-merge-diff.
 fn merge_items(schema: &Schema, of: Type<'_>, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
-    let identity = |item: &Value| of.identity(schema, item).unwrap_or_else(|| item.to_string().into());
-    let (live_ids, config_ids): (Vec<_>, Vec<_>) =
-        (live.iter().map(identity).collect(), config.iter().map(identity).collect());
+    // Identities are replaced by numbers, because they can be long, and the loop can compare one of them with all others.
+    let mut numbers = HashMap::with_capacity(live.len().max(config.len()));
+    let mut number = |item: &Value| {
+        let next = numbers.len();
+        *numbers.entry(of.identity(schema, item).unwrap_or_else(|| item.to_string().into())).or_insert(next)
+    };
+    let live_ids: Vec<usize> = live.iter().map(&mut number).collect();
+    let config_ids: Vec<usize> = config.iter().map(number).collect();
     // Positions by identity; `None` for items that occur repeatedly, which are not merged but replaced.
-    let mut in_live: HashMap<&str, Option<usize>> = HashMap::with_capacity(live.len());
+    let mut in_live: HashMap<usize, Option<usize>> = HashMap::with_capacity(live.len());
     for (at, id) in live_ids.iter().enumerate() {
-        in_live.entry(id).and_modify(|position| *position = None).or_insert(Some(at));
+        in_live.entry(*id).and_modify(|position| *position = None).or_insert(Some(at));
     }
-    let in_config: HashMap<&str, usize> = config_ids.iter().enumerate().map(|(at, id)| (&**id, at)).collect();
+    let in_config: HashMap<usize, usize> = config_ids.iter().copied().zip(0..).collect();
     let mut live: Vec<Option<Value>> = live.into_iter().map(Some).collect();
     let mut merged = Vec::with_capacity(live.len().max(config.len()));
     let mut is_merged = vec![false; config.len()];
     // Items that both lists have, in the order of the configuration.
-    let mut shared = config_ids.iter().filter(|id| in_live.contains_key(&***id)).peekable();
+    let mut shared = config_ids.iter().filter(|id| in_live.contains_key(id)).peekable();
     let (mut next_live, mut next_config) = (0, 0);
     loop {
         match (live_ids.get(next_live), config_ids.get(next_config)) {
             (None, None) => return merged,
             (Some(id), Some(next)) if id == next => next_live += 1,
-            (Some(id), next) => match (in_config.get(&**id), next) {
+            (Some(id), next) => match (in_config.get(id), next) {
                 (None, _) => {
                     merged.extend(live[next_live].take());
                     next_live += 1;
@@ -91,7 +96,7 @@ fn merge_items(schema: &Schema, of: Type<'_>, live: Vec<Value>, config: &[Value]
             (None, Some(_)) => {}
         }
         let (id, value) = (&config_ids[next_config], &config[next_config]);
-        let found = in_live.get(&**id).copied().flatten().and_then(|at| live[at].take());
+        let found = in_live.get(id).copied().flatten().and_then(|at| live[at].take());
         merged.push(match found {
             Some(mut item) => {
                 merge(schema, of.item(schema), &mut item, value);

@@ -164,3 +164,17 @@ fn the_last_owned_field_of_the_metadata_can_be_removed() {
         assert_eq!(without_owners(object.live()), plain);
     }
 }
+
+/// Reading the long key once for each new item would take minutes, or hours without optimization.
+#[test]
+fn new_items_before_an_item_with_a_long_key_are_merged_at_once() {
+    let with_owners = |new: u32| {
+        let uids = (0..new).map(|number| number.to_string()).chain(["<".repeat(1_000_000)]);
+        let mut object = map(&json!({"a": "1"}));
+        object["metadata"]["ownerReferences"] = uids.map(|uid| json!({"uid": uid})).collect();
+        object
+    };
+    let mut object = Object::config_map();
+    object.apply("one", with_owners(0)).apply("one", with_owners(40_000));
+    assert!(without_owners(object.live()) == with_owners(40_000));
+}
