@@ -6,8 +6,8 @@ use crate::filters::request_info::RequestInfo;
 use crate::http::{RequestBody, RequestContext};
 use ::http::Request;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use http_body_util::Full;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -160,4 +160,22 @@ async fn users_take_turns_in_the_slow_lane() {
     }
     drop(slots.split(1));
     assert_eq!(evictions.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn others_can_use_the_slow_lane_between_the_large_budgets_of_an_eviction() {
+    let server = start(&["p"], 1).await;
+    for number in 0..10 {
+        let mut large = budget(&format!("large-{number}"));
+        large["metadata"]["annotations"] = json!({"a": "x".repeat(200_000)});
+        server.post(BUDGETS, &large).await.expect(201);
+    }
+    let lane = server.handlers.registry().lane();
+    let (mut slots, mut work) = (lane.fill(), FuturesUnordered::new());
+    for next in [evict_as(&server, "busy").left_future(), lane.run_for("other", || "other").right_future()] {
+        work.push(next);
+        assert!(tokio::time::timeout(Duration::from_secs(1), work.next()).await.is_err());
+    }
+    drop(slots.split(1));
+    assert_eq!(work.collect::<Vec<_>>().await, ["other", "busy"]);
 }

@@ -13,11 +13,14 @@ use api_machinery::time::format_seconds;
 use api_machinery::value::{i64_at, items_at, map_at, map_mut, set, str_at, str_or_empty};
 use api_storage::{ListOptions, Stored};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Evictions that the controller of budgets has not confirmed yet; more are rejected.
 const DISRUPTED_PODS_MAX: usize = 2000;
 /// Seconds after which a client may retry.
 const RETRY_AFTER_SECONDS: u32 = 10;
+/// After decoding budgets of this total length, an eviction lets other users into the slow lane.
+const BATCH_BYTES: usize = 1 << 20;
 
 const VIOLATION: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 const CONDITION: &str = "DisruptionAllowed";
@@ -35,20 +38,21 @@ impl Registry {
         let Some(kind) = self.kinds().stored("policy", "poddisruptionbudgets") else { return Ok(Vec::new()) };
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let page = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?;
-        let matching = || {
-            let mut budgets = Vec::new();
-            for item in &page.items {
-                let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
-                // An invalid selector matches no pod.
-                let selector = LabelSelector::from_object(budget["spec"].get("selector"));
-                if selector.is_ok_and(|selector| selector.matches(|key| pod.label(key))) {
-                    let name = item.name().to_owned();
-                    budgets.push(Budget { name, has_free_evictions: has_free_evictions(&budget) });
-                }
+        let mut budgets = Vec::new();
+        let mut add_if_matching = |item: &Arc<Stored>| {
+            let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
+            // An invalid selector matches no pod.
+            let selector = LabelSelector::from_object(budget["spec"].get("selector"));
+            if selector.is_ok_and(|selector| selector.matches(|key| pod.label(key))) {
+                let name = item.name().to_owned();
+                budgets.push(Budget { name, has_free_evictions: has_free_evictions(&budget) });
             }
-            Ok(budgets)
+            Ok(())
         };
-        admission::with_rules(self, cx, &page.items, matching).await
+        for batch in batches(&page.items) {
+            admission::with_rules(self, cx, &page.items, || batch.iter().try_for_each(&mut add_if_matching)).await?;
+        }
+        Ok(budgets)
     }
 
     /// Reduces the allowed disruptions of a budget by this pod.
@@ -61,6 +65,19 @@ impl Registry {
         });
         reduced.await.map(drop)
     }
+}
+
+fn batches(budgets: &[Arc<Stored>]) -> Vec<&[Arc<Stored>]> {
+    let mut bytes = 0;
+    let ends_batch = |budget: &Arc<Stored>| {
+        bytes += budget.json_bytes_max();
+        let is_full = bytes >= BATCH_BYTES;
+        if is_full {
+            bytes = 0;
+        }
+        is_full
+    };
+    budgets.split_inclusive(ends_batch).collect()
 }
 
 fn has_free_evictions(budget: &Value) -> bool {
