@@ -25,6 +25,7 @@ pub mod strategy;
 pub mod subresource;
 mod typed_size;
 pub(crate) mod update;
+pub(crate) mod write_threads;
 
 use crate::admission::dynamic::Dynamic;
 use crate::admission::{Plugins, Quotas};
@@ -41,6 +42,7 @@ use memory::Memory;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::sync::watch;
+use write_threads::WriteThreads;
 
 pub use delete::Deleted;
 pub use info::Info;
@@ -76,6 +78,7 @@ pub struct Registry {
     /// Memory of the decoded objects of all requests.
     memory: Memory,
     lane: Lane,
+    pub(crate) write_threads: WriteThreads,
     /// Lets the watches of a user generate one frame of tables at a time.
     pub(crate) table_turns: WatchTurns,
     /// The same for large objects, which wait for the slow lane during their turn.
@@ -114,6 +117,7 @@ impl Registry {
             stream_turns: WatchTurns::default(),
             parse_turns: WatchTurns::default(),
             lane: Lane::default(),
+            write_threads: WriteThreads::default(),
         }
     }
 

@@ -64,6 +64,15 @@ impl UserInfo {
         }
     }
 
+    /// The name under which a write in this namespace waits in shared queues. The controllers in `kube-system` work for all tenants,
+    /// so their writes take turns by namespace.
+    pub(crate) fn queue_owner<'a>(&'a self, namespace: &'a str) -> &'a str {
+        match self.owner() {
+            "system:serviceaccount:kube-system" => namespace,
+            owner => owner,
+        }
+    }
+
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|own| own == group)
     }

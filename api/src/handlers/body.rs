@@ -6,6 +6,7 @@ use crate::filters::body_limit;
 use crate::http::RequestBody;
 use crate::registry::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use crate::registry::metadata::dedup_owners;
+use crate::registry::write_threads;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};
@@ -16,7 +17,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 impl Call<'_> {
-    /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user.
+    /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user and a thread.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
         let bytes = body_limit::read(body).await?;
         // Aliases and the buffers of the parser can expand short YAML to tens of megabytes. Most clients apply JSON, which has neither.
@@ -28,6 +29,8 @@ impl Call<'_> {
             // The body no longer counts for its connection.
             let _memory = self.registry().memory().reserve(self.cx.user.owner(), bytes.len())?;
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
+            write_threads::mark_as_large();
+            self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await?;
         }
         Ok(bytes)
     }

@@ -40,6 +40,7 @@ impl Registry {
                 Err(status) if status.reason == reason::NOT_FOUND && cx.subresource.is_none() => {}
                 outcome => return outcome,
             }
+            self.write_threads.enter(cx.queue_owner()).await?;
             let mut object = applied(None)?;
             let uid = meta::uid(&object);
             if !uid.is_empty() {

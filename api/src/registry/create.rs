@@ -163,6 +163,7 @@ impl Registry {
         object: &mut Value,
         owners: Option<&[u8]>,
     ) -> Result<Vec<String>, Status> {
+        self.write_threads.enter(cx.queue_owner()).await?;
         let mut errors = validate_metadata(kind, object);
         if errors.is_empty() {
             errors.extend(unusable_name(meta::name(object)));

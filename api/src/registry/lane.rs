@@ -118,7 +118,8 @@ impl Registry {
     }
 }
 
-fn compute<T>(work: impl FnOnce() -> T) -> T {
+/// Runs `work` while another thread takes over the tasks of this one.
+pub(super) fn compute<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),

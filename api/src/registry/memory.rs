@@ -55,16 +55,19 @@ impl Memory {
 
 impl Registry {
     /// Decodes a stored object that a request keeps while it waits. Reserves twice its memory, because a write also has the new state.
+    /// Can wait for a thread, so the rules of [`enter`](super::WriteThreads::enter) apply.
     ///
     /// # Errors
     /// 429 if the objects of other requests use all of the memory. 504 after the deadline, which ends the retries of a write.
     pub(crate) async fn decode(&self, cx: &Cx<'_>, kind: &Kind, stored: &Stored) -> Result<(Value, Reserved), Status> {
         self.wait_to_parse(cx.user, stored).await;
+        self.write_threads.enter(cx.queue_owner()).await?;
         cx.deadline.check()?;
         let (object, bytes, memory) = self.decode_measured(cx.user.owner(), kind, stored)?;
         // A short object can have thousands of list items, which are validated and can each cause warnings or lines of a diff.
         if stored.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX && bytes > BRIEF_DECODED_BYTES_MAX {
             Box::pin(self.wait_for_turn(cx.user)).await;
+            self.write_threads.enter(cx.queue_owner()).await?;
             cx.deadline.check()?;
         }
         Ok((object, memory))

@@ -197,13 +197,9 @@ pub struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// The name under which the write waits in shared queues. The controllers in `kube-system` work for all tenants, so their writes
-    /// take turns by namespace.
+    /// See [`UserInfo::queue_owner`].
     pub(crate) fn queue_owner(&self) -> &str {
-        match self.user.owner() {
-            "system:serviceaccount:kube-system" => self.namespace,
-            owner => owner,
-        }
+        self.user.queue_owner(self.namespace)
     }
 }
 

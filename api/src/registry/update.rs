@@ -6,11 +6,12 @@
 
 use super::create::{finish_claims, kept_warnings, set_scope};
 use super::kind::Kind;
+use super::lane::BRIEF_OBJECT_BYTES_MAX;
 use super::memory::Reserved;
 use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
-use super::{Registry, Written, typed_size};
+use super::{Registry, Written, typed_size, write_threads};
 use crate::admission::{self, Charges, Operation, dynamic};
 use crate::resources::lifecycle::old_in_new_notation;
 use api_machinery::apply;
@@ -89,8 +90,12 @@ impl Registry {
         loop {
             let current = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
             let patch_cost = cx.request.and_then(|request| request.patch_cost.get());
-            if patch_cost.is_some_and(|cost| cost.is_high(current.json_bytes_max())) {
+            let is_costly = patch_cost.is_some_and(|cost| cost.is_high(current.json_bytes_max()));
+            if is_costly {
                 Box::pin(self.wait_for_turn(cx.user)).await;
+            }
+            if is_costly || current.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX {
+                write_threads::mark_as_large();
             }
             let (old, memory) = self.decode(cx, kind, &current).await?;
             let wanted = admission::touch(kind, cx, Operation::Update, &old).and_then(|()| change(&old));
@@ -174,6 +179,8 @@ impl Registry {
 
     pub(super) async fn after_delete(&self, kind: &Kind, last: &api_storage::Stored) {
         if let (Some(hooks), Ok(object)) = (kind.strategy.hooks(), last.decode()) {
+            // The object is gone, so the writes that clean up must not fail for lack of a thread.
+            write_threads::clear_mark();
             hooks.after_delete(self, object).await;
         }
     }
@@ -232,6 +239,7 @@ impl Registry {
         new: &mut Value,
         old: &Value,
     ) -> Result<(Vec<String>, Charges), Status> {
+        self.write_threads.enter(cx.queue_owner()).await?;
         let strategy = &*kind.strategy;
         metadata::keep_for_update(new, old);
         match part {

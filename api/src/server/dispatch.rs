@@ -20,8 +20,8 @@ use crate::http::usage::HeldBytes;
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::outbound::turns::Turns;
-use crate::registry::Registry;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
+use crate::registry::{Registry, write_threads};
 use crate::server::checks::Shutdown;
 use crate::snapshot::Snapshot;
 use crate::version;
@@ -370,7 +370,7 @@ impl App {
         cx.audit.iter().for_each(|audit| audit.leave_to_task());
         let write = async move {
             // Catches panics, which are audited, too.
-            let mut response = contain::read(None, pin!(app.authorized(&cx, request))).await;
+            let mut response = contain::read(None, write_threads::run(end, pin!(app.authorized(&cx, request)))).await;
             if let Some(audit) = &cx.audit {
                 response = Arc::clone(audit).complete(false, response).await;
             }

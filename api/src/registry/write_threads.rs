@@ -1,0 +1,101 @@
+//! Runs the computations of large writes outside the threads that serve requests.
+//!
+//! The runtime cannot interrupt a task, and has one thread per core. Decoding, merging and validating a large object takes up to a second,
+//! or far longer if one of these steps has a bug. A few such writes would stop all other requests.
+//!
+//! Before each of these steps, a write calls [`WriteThreads::enter`]. If it is marked as large, it then has a thread of its own until it
+//! waits the next time, for example for the store. The kernel shares the cores between these threads and all others.
+
+use super::lane::compute;
+use crate::filters::deadline;
+use crate::outbound::turns::Turns;
+use api_machinery::status::Status;
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
+
+/// Threads of one owner; see [`Cx::queue_owner`](super::Cx::queue_owner). The owner's further large writes wait.
+const OWNER_THREADS_MAX: usize = 2;
+/// All owners together have one thread per core, but at least this many. Each can need temporary memory that no limit counts.
+const THREADS_MIN: usize = 4 * OWNER_THREADS_MAX;
+
+tokio::task_local! {
+    static WRITE: State;
+}
+
+#[derive(Debug)]
+pub(crate) struct WriteThreads {
+    /// Seats limit these queues.
+    by_owner: Turns<OWNER_THREADS_MAX, { usize::MAX }>,
+    all: Arc<Semaphore>,
+}
+
+/// The permits of `by_owner` and `all` for one thread.
+type Permits = [OwnedSemaphorePermit; 2];
+
+struct State {
+    /// The time at which the client gets 504.
+    end: Instant,
+    is_large: Cell<bool>,
+    /// True if the current poll has a thread of its own.
+    has_thread: Cell<bool>,
+    for_next_poll: Cell<Option<Permits>>,
+}
+
+/// Runs a write. Outside of it, [`mark_as_large`] and [`WriteThreads::enter`] do nothing.
+pub(crate) fn run<F: Future>(end: Instant, mut write: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    let polls = poll_fn(move |cx| {
+        let permits = WRITE.with(|state| state.for_next_poll.take());
+        WRITE.with(|state| state.has_thread.set(permits.is_some()));
+        if permits.is_some() { compute(|| write.as_mut().poll(cx)) } else { write.as_mut().poll(cx) }
+    });
+    let state = State { end, is_large: Cell::new(false), has_thread: Cell::new(false), for_next_poll: Cell::new(None) };
+    WRITE.scope(state, polls)
+}
+
+pub(crate) fn mark_as_large() {
+    let _ = WRITE.try_with(|state| state.is_large.set(true));
+}
+
+pub(super) fn clear_mark() {
+    let _ = WRITE.try_with(|state| state.is_large.set(false));
+}
+
+impl Default for WriteThreads {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self { by_owner: Turns::default(), all: Arc::new(Semaphore::new(cores.max(THREADS_MIN))) }
+    }
+}
+
+impl WriteThreads {
+    /// Waits for a thread, unless the write is small or has one.
+    ///
+    /// The owner can prolong this wait with other writes. So the caller must hold no lock or turn that others need, and must not be
+    /// within the timeout of a webhook, whose expiry can admit the object. Claimed addresses and ports stay reserved.
+    ///
+    /// # Errors
+    /// 504 at the deadline of the request.
+    pub(crate) async fn enter(&self, owner: &str) -> Result<(), Status> {
+        if WRITE.try_with(|state| state.is_large.get() && !state.has_thread.get()).unwrap_or(false) {
+            // Boxed, because it would enlarge the futures of all writes.
+            let reserved = Box::pin(timeout_at(WRITE.with(|state| state.end), self.reserve(owner)));
+            let permits = reserved.await.map_err(|_| deadline::timed_out())?;
+            WRITE.with(|state| state.for_next_poll.set(Some(permits)));
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn reserve(&self, owner: &str) -> Permits {
+        let of_owner = self.by_owner.take_by_key(owner, Duration::MAX).await.expect("the queue has no limit");
+        [of_owner, Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")]
+    }
+}
+
+#[cfg(test)]
+mod tests;
