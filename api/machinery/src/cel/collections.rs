@@ -4,6 +4,7 @@ use super::cost::Meter;
 use super::types::{DYN, ESCAPED, Identity, Type, unescape};
 use super::{EvalError, Outcome, Val, failed};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::rc::Rc;
 
 #[derive(Clone, Debug)]
@@ -135,11 +136,18 @@ impl<'a> Map<'a> {
 
     /// The value for a key in an expression. In an object with a schema, names are escaped and null is absent.
     pub(super) fn select(&self, key: &Val<'_>, meter: &Meter) -> Outcome<Option<Val<'a>>> {
+        let get_unescaped = |name: &str| {
+            let name = unescape(name);
+            if let Cow::Owned(copy) = &name {
+                meter.bytes(copy.len())?;
+            }
+            self.get(&Val::Str(&name), meter)
+        };
         match (self, key.as_str()) {
             (Self::Json(_, Type::Object(_)), Some(name)) => {
-                Ok(self.get(&Val::Str(&unescape(name)), meter)?.filter(|value| !matches!(value, Val::Null)))
+                Ok(get_unescaped(name)?.filter(|value| !matches!(value, Val::Null)))
             }
-            (Self::Json(_, of), Some(name)) if **of == ESCAPED => self.get(&Val::Str(&unescape(name)), meter),
+            (Self::Json(_, of), Some(name)) if **of == ESCAPED => get_unescaped(name),
             _ => self.get(key, meter),
         }
     }

@@ -262,3 +262,14 @@ fn a_comment_or_a_longer_name_does_not_mention_a_name() {
         assert_eq!(mentions(expression, "b"), wanted, "{expression}");
     }
 }
+
+#[test]
+fn unescaping_a_key_costs_by_its_length() {
+    let object = json!({"a": 1});
+    let Val::Map(map) = Val::escaped(&object) else { panic!("an object is a map") };
+    for (character, is_within_budget) in [("x", true), ("_", false)] {
+        let key = character.repeat(20_000);
+        let selected = Budget::new(1000).run(0, |meter| map.select(&Val::Str(&key), meter).map(drop));
+        assert_eq!(selected.is_ok(), is_within_budget, "{character}");
+    }
+}

@@ -107,6 +107,15 @@ fn a_yaml_alias_may_repeat_a_long_text() {
     assert!(decoded.memory_bytes > 3 * 70_000, "each copy counts");
 }
 
+/// The parser copies the prefix for each value with the tag.
+#[test]
+fn a_long_prefix_for_yaml_tags_is_rejected() {
+    for (bytes, is_accepted) in [(10, true), (2000, false)] {
+        let text = format!("%TAG !e! tag:{}:\n---\na: b\n", "x".repeat(bytes));
+        assert_eq!(decode(Format::Yaml, text.as_bytes()).is_ok(), is_accepted, "{bytes}");
+    }
+}
+
 #[test]
 fn a_yaml_anchor_may_have_many_aliases() {
     for count in [100, 2_000] {
