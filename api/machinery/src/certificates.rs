@@ -1,7 +1,11 @@
-//! Certificate signing requests (PKCS #10): their content, and the rules for requests of kubelets.
+//! Certificate signing requests (PKCS #10): their content, and the rules for requests of kubelets. Also reads the users of client
+//! certificates.
 
+mod client;
 pub mod pem;
 mod strict;
+
+pub use client::ClientSubject;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

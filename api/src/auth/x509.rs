@@ -6,6 +6,7 @@
 
 use crate::auth::user::UserInfo;
 use crate::http::Peer;
+use api_machinery::certificates::ClientSubject;
 use daemon::certificates::ClientVerifier;
 use parking_lot::{Mutex, RwLock};
 use rustls::CertificateError;
@@ -14,10 +15,8 @@ use rustls::server::danger::ClientCertVerifier;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use x509_parser::prelude::*;
+use tokio::sync::OnceCell;
 
-/// The subject attribute with the uid of the user, as in kube-apiserver (KEP-4633).
-const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 /// The extra attribute that names the credential.
 pub(crate) const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
@@ -37,6 +36,7 @@ pub enum X509Error {
 #[derive(Debug, Default)]
 pub struct CachedIdentity {
     verified: Mutex<Option<Verified>>,
+    first_verification: OnceCell<()>,
     /// True once the certificate has authenticated a request.
     was_accepted: AtomicBool,
 }
@@ -93,6 +93,12 @@ impl Verifier {
         self.authenticate_chain(peer, UnixTime::now())
     }
 
+    /// Verifies the chain of a new connection. Its other requests wait here, because in [`Self::authenticate`] they would block
+    /// their threads meanwhile.
+    pub(crate) async fn verify_once(&self, peer: &Peer) {
+        peer.identity.first_verification.get_or_init(async || drop(self.authenticate(peer))).await;
+    }
+
     fn authenticate_chain(&self, peer: &Peer, now: UnixTime) -> Result<Option<Arc<UserInfo>>, X509Error> {
         let client_ca = self.0.read();
         let mut cached = peer.identity.verified.lock();
@@ -130,26 +136,18 @@ impl ClientCa {
             }
             error => X509Error::Untrusted(error.to_string()),
         })?;
-        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| X509Error::Malformed(error.to_string()))?;
+        let subject = ClientSubject::from_der(leaf).map_err(X509Error::Malformed)?;
         let not_after_seconds = self.verifier.next_expiry_seconds(leaf, intermediates, now);
-        Ok(user(&parsed, leaf).map(|user| Identity { user: Arc::new(user), not_after_seconds }))
+        Ok(subject.map(|subject| Identity { user: Arc::new(user(subject, leaf)), not_after_seconds }))
     }
 }
 
-/// The user that a certificate names; `None` without a common name.
-fn user(certificate: &X509Certificate<'_>, der: &[u8]) -> Option<UserInfo> {
-    let subject = certificate.subject();
-    let text = |attribute: &AttributeTypeAndValue<'_>| attribute.as_str().map(str::to_owned).ok();
-    let name = subject.iter_common_name().last().and_then(text).filter(|name| !name.is_empty())?;
-    let mut user = UserInfo::new(name, subject.iter_organization().filter_map(text));
-    user.uid = subject
-        .iter_attributes()
-        .find(|attribute| attribute.attr_type().to_id_string() == UID_ATTRIBUTE)
-        .and_then(text)
-        .unwrap_or_default();
+fn user(subject: ClientSubject, der: &[u8]) -> UserInfo {
+    let mut user = UserInfo::new(subject.name, subject.groups);
+    user.uid = subject.uid.unwrap_or_default();
     let fingerprint: String = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
     user.extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("X509SHA256={fingerprint}")]);
-    Some(user)
+    user
 }
 
 #[cfg(test)]
@@ -157,7 +155,7 @@ mod tests {
     use super::*;
     use crate::outbound::testing::Chain;
     use daemon::certificates::INTERMEDIATES_MAX;
-    use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+    use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
     use std::net::SocketAddr;
 
     struct Ca {
@@ -201,6 +199,24 @@ mod tests {
         assert!(user.extra[CREDENTIAL_ID][0].starts_with("X509SHA256="));
         let nobody = Peer::new(peer.address, Vec::new());
         assert_eq!(verifier.authenticate(&nobody), Ok(None));
+    }
+
+    #[test]
+    fn no_group_is_ignored_because_of_its_encoding() {
+        let ca = ca();
+        let verifier = Verifier::new(std::slice::from_ref(&ca.der)).expect("a CA");
+        for (group, wanted) in [
+            (DnValue::TeletexString("dev_ops".try_into().unwrap()), Some("dev_ops")),
+            (DnValue::BmpString("Łódź".try_into().unwrap()), Some("Łódź")),
+            (DnValue::UniversalString("unsupported".try_into().unwrap()), None),
+        ] {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::OrganizationName, group);
+            let certificate = params.signed_by(&KeyPair::generate().unwrap(), &ca.issuer).unwrap();
+            let peer = Peer::new(SocketAddr::from(([127, 0, 0, 1], 1)), vec![certificate.into()]);
+            let user = verifier.authenticate(&peer).ok().map(|user| user.expect("has a name"));
+            assert_eq!(user.as_ref().map(|user| user.groups[0].as_str()), wanted);
+        }
     }
 
     #[test]
@@ -377,5 +393,24 @@ mod tests {
         let in_2128 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(5_000_000_000));
         assert!(verifier.authenticate_chain(&peer, in_2128).is_err());
         assert_eq!(verifier.authenticate(&peer).expect("valid now").expect("has a name").name, "jane");
+    }
+
+    #[test]
+    fn a_request_blocks_no_thread_while_another_one_verifies_the_chain() {
+        let ca = ca();
+        let verifier = Verifier::new(std::slice::from_ref(&ca.der)).expect("a CA");
+        let peer = client(&ca, "jane", &[], ExtendedKeyUsagePurpose::ClientAuth, 2100);
+        let (sender, polls) = std::sync::mpsc::sync_channel(2);
+        let next_poll = || polls.recv_timeout(std::time::Duration::from_secs(60));
+        std::thread::scope(|threads| {
+            // The verification cannot end while this is held.
+            let delay = verifier.0.write();
+            for _request in 0..2 {
+                threads.spawn(|| sender.send(futures::FutureExt::now_or_never(verifier.verify_once(&peer))));
+            }
+            assert_eq!(next_poll(), Ok(None));
+            drop(delay);
+            assert_eq!(next_poll(), Ok(Some(())));
+        });
     }
 }

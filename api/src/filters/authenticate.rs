@@ -40,6 +40,7 @@ impl Authenticator {
         headers: &mut HeaderMap,
     ) -> Result<(Arc<UserInfo>, Option<Notice>), Status> {
         let websocket_token = take_websocket_token(headers);
+        self.certificates.verify_once(peer).await;
         let certificate = self.certificates.authenticate(peer);
         if let Ok(Some(user)) = certificate {
             headers.remove(AUTHORIZATION);

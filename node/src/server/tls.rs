@@ -2,6 +2,7 @@
 
 use super::access::Subject;
 use crate::options::{CertificateSource, Certificates};
+use api_machinery::certificates::ClientSubject;
 use daemon::certificates::{ClientVerifier, InvalidCa, check_lengths};
 use daemon::yielding::Yielding;
 use parking_lot::Mutex;
@@ -17,10 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The subject attribute with the uid of the user, as in the kubelet.
-const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 /// Interval at which the certificate of an open connection is verified again.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 /// Threads that read the certificates for new connections, which any stranger can open. Further connections wait.
@@ -209,22 +207,13 @@ impl Acceptor {
     pub fn subject(&self, chain: &[CertificateDer<'static>]) -> Result<Subject, Unauthenticated> {
         let (first, others) = chain.split_first().ok_or(Unauthenticated)?;
         self.verifier.verify_client_cert(first, others, UnixTime::now()).map_err(|_| Unauthenticated)?;
-        let (_, certificate) = X509Certificate::from_der(first).map_err(|_| Unauthenticated)?;
-        let subject = certificate.subject();
-        let name = subject.iter_common_name().last().and_then(|name| name.as_str().ok());
-        let name = name.filter(|name| !name.is_empty()).ok_or(Unauthenticated)?;
-        let mut groups: Vec<&str> = subject.iter_organization().filter_map(|group| group.as_str().ok()).collect();
-        if name != "system:anonymous" && !groups.contains(&"system:unauthenticated") {
-            groups.push("system:authenticated");
+        let subject = ClientSubject::from_der(first).ok().flatten();
+        let ClientSubject { name, mut groups, uid } = subject.ok_or(Unauthenticated)?;
+        if name != "system:anonymous" && !groups.iter().any(|group| group == "system:unauthenticated") {
+            groups.push("system:authenticated".to_owned());
         }
-        let uid = subject.iter_attributes().find(|attribute| attribute.attr_type().to_id_string() == UID_ATTRIBUTE);
         let fingerprint: String = Sha256::digest(first).iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Subject {
-            name: name.to_owned(),
-            uid: uid.and_then(|uid| uid.as_str().ok()).map(str::to_owned),
-            groups: groups.into_iter().map(str::to_owned).collect(),
-            credential_id: format!("X509SHA256={fingerprint}"),
-        })
+        Ok(Subject { name, uid, groups, credential_id: format!("X509SHA256={fingerprint}") })
     }
 }
 

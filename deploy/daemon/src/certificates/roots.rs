@@ -12,6 +12,10 @@ use std::time::Duration;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
+/// Intermediates with the same subject that are used, such as a CA and its cross-signed copy. With four that have the name of a root,
+/// webpki would check 65 signatures of a forged chain.
+const ISSUERS_PER_NAME_MAX: usize = 2;
+
 /// Root certificates, each of which is trusted while it is valid.
 #[derive(Debug)]
 pub struct Roots {
@@ -109,8 +113,7 @@ impl Roots {
         if self.ends().max().is_some_and(|end| end < now.as_secs()) {
             return Err(CertificateError::Expired.into());
         }
-        let mut issuers = usable_intermediates(intermediates).to_vec();
-        issuers.retain(|issuer| parse_certificate(issuer).is_ok_and(|(_, parsed)| may_sign(&parsed)));
+        let issuers = possible_issuers(intermediates, now);
         let usable = self.all.roots.iter().zip(&self.restrictions).filter(|(_, own)| own.allow(leaf, role, now));
         let (valid, future): (Vec<_>, Vec<_>) = usable.partition(|(_, own)| own.start_seconds <= now.as_secs());
         let Err(error) = find_path(&valid, &issuers, &webpki) else { return Ok(()) };
@@ -123,6 +126,23 @@ impl Roots {
         }
         Err(error)
     }
+}
+
+/// The [`usable_intermediates`] that may sign certificates, up to [`ISSUERS_PER_NAME_MAX`] per subject.
+fn possible_issuers<'a>(intermediates: &[CertificateDer<'a>], now: UnixTime) -> Vec<CertificateDer<'a>> {
+    let mut usable: Vec<_> = usable_intermediates(intermediates).iter().collect();
+    // Expired ones come last, because a bundle can still have those that a CA has renewed.
+    usable.sort_by_cached_key(|issuer| end_seconds(issuer) < now.as_secs());
+    let (mut issuers, mut names) = (Vec::new(), Vec::new());
+    for issuer in usable {
+        let Ok((_, parsed)) = parse_certificate(issuer) else { continue };
+        let name = parsed.subject().as_raw();
+        if may_sign(&parsed) && names.iter().filter(|other| *other == name).count() < ISSUERS_PER_NAME_MAX {
+            names.push(name.to_vec());
+            issuers.push(issuer.clone());
+        }
+    }
+    issuers
 }
 
 /// Tries each root with every selection of as many issuers as its path length allows, because rustls does not return the path that
@@ -192,4 +212,29 @@ impl Restrictions {
 pub(super) fn end_seconds(certificate: &CertificateDer<'_>) -> u64 {
     let Ok((_, parsed)) = parse_certificate(certificate) else { return 0 };
     u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
+
+    fn authority(name: &str, last_year: i32) -> CertificateDer<'static> {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().into()
+    }
+
+    #[test]
+    fn only_two_intermediates_with_the_same_name_are_tried() {
+        let roots = Roots::new(&[authority("a", 2100)]).unwrap();
+        let sent = [authority("a", 2020), authority("a", 2100), authority("a", 2100), authority("b", 2100)];
+        let webpki = |_, issuers: &[CertificateDer<'_>]| {
+            assert!(issuers == &sent[1..], "{} issuers", issuers.len());
+            Ok(())
+        };
+        roots.verify(&authority("leaf", 2100), &sent, Role::Client, UnixTime::now(), webpki).unwrap();
+    }
 }
