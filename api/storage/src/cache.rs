@@ -280,6 +280,11 @@ impl Cache {
         }
     }
 
+    pub(crate) fn has_changes(&self, subscription: &Subscription) -> bool {
+        let mut inner = self.inner.lock();
+        inner.epoch == subscription.epoch && inner.window.has_changes(&subscription.cursor)
+    }
+
     /// Takes the next changes. If there are none, also returns the revision up to which the watcher has now seen everything.
     pub(crate) fn take(
         &self,

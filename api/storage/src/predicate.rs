@@ -56,9 +56,13 @@ impl Predicate {
 
     /// Number of conditions, which is the cost of matching an object.
     pub fn conditions(&self) -> usize {
+        self.selector_conditions() + if self.derived.is_some() { DERIVED_CONDITIONS } else { 0 }
+    }
+
+    /// Without the [`DerivedField`], which is computed once for all watches.
+    pub(crate) fn selector_conditions(&self) -> usize {
         let labels = self.labels.as_ref().map_or(0, |labels| labels.requirements().len());
-        let derived = if self.derived.is_some() { DERIVED_CONDITIONS } else { 0 };
-        labels + derived + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
+        labels + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
     }
 
     /// Approximate memory that the selectors occupy.

@@ -42,6 +42,8 @@ const FRUITLESS_STEPS_MAX: usize = 64;
 /// Limit for the work between two yields of the task. Each step and each change from the cache counts once per condition of
 /// the watch's selectors. At the limit, the watch waits for a turn.
 const TURN_CONDITIONS_MAX: usize = 500;
+/// An idle watch with more conditions waits for a turn before it matches a new change, because one write can wake thousands of watches.
+const BRIEF_CONDITIONS_MAX: usize = 32;
 
 /// An open watch. Dropping it ends it.
 pub struct Watch {
@@ -58,6 +60,8 @@ pub struct Watch {
     unshared_bytes: usize,
     /// Work since the last yield; see [`TURN_CONDITIONS_MAX`].
     turn_conditions: usize,
+    /// True if the last poll found nothing to do.
+    is_idle: bool,
     /// See [`Source::wait_to_scan`].
     next_turn: Option<JoinSet<()>>,
 }
@@ -130,6 +134,7 @@ impl Watch {
             bookmark_due: false,
             unshared_bytes,
             turn_conditions: 0,
+            is_idle: false,
             next_turn: None,
         })
     }
@@ -182,13 +187,16 @@ impl Watch {
                 return Poll::Ready(items.len() > before);
             }
         }
+        if std::mem::take(&mut self.is_idle) && self.has_costly_changes() {
+            self.turn_conditions = TURN_CONDITIONS_MAX;
+        }
         for _ in 0..FRUITLESS_STEPS_MAX {
             let must_yield = matches!(&self.state, State::History(history) if history.must_yield());
             if must_yield || self.turn_conditions >= TURN_CONDITIONS_MAX {
                 break;
             }
             let Poll::Ready(goes_on) = self.step(context, items) else {
-                self.turn_conditions = 0;
+                (self.turn_conditions, self.is_idle) = (0, true);
                 return Poll::Pending;
             };
             self.turn_conditions += self.source.scope.predicate.conditions();
@@ -203,6 +211,12 @@ impl Watch {
         }
         context.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// True if the cache has new changes, and the selectors exceed [`BRIEF_CONDITIONS_MAX`].
+    fn has_costly_changes(&self) -> bool {
+        let (State::Live(subscription), Some(cache)) = (&self.state, &self.source.cache) else { return false };
+        self.source.scope.predicate.selector_conditions() > BRIEF_CONDITIONS_MAX && cache.has_changes(subscription)
     }
 
     /// One step of the state machine. Returns `true` after progress and `false` at the end.

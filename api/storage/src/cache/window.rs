@@ -161,6 +161,10 @@ impl Window {
         self.topics.leave(cursor.topic, cursor.armed);
     }
 
+    pub(crate) fn has_changes(&mut self, cursor: &Cursor) -> bool {
+        cursor.next < self.topics.topic(cursor.topic).end()
+    }
+
     /// Moves up to `wanted` changes to `taken`, but whole revisions only. Registers the waker if there are none.
     pub(crate) fn take(
         &mut self,
