@@ -4,6 +4,7 @@
 use super::Route;
 use crate::audit::WithoutObject;
 use crate::auth::UserInfo;
+use crate::filters::audit_id::AUDIT_ID;
 use crate::filters::body_limit;
 use crate::http::query::escape;
 use crate::http::{Body, RequestBody, RequestContext, forward, respond, upgrade};
@@ -32,6 +33,10 @@ pub(crate) async fn serve(
     }
     let url = forward::with_query(cx.info.path(), &cx.info.query().raw_without_ignored());
     let mut request = forward::request(cx, head, url)?;
+    // `forward::request` removes the id if the client lists it in `Connection`.
+    if let Some(id) = head.headers.get(AUDIT_ID) {
+        request.headers_mut().insert(AUDIT_ID, id.clone());
+    }
     let identified = identify(&cx.user, request.headers_mut());
     identified.ok_or_else(|| {
         Status::bad_request("the name, a group or an attribute of the user cannot be sent in a header")
