@@ -3,11 +3,10 @@
 //! Preemption asks whether a pod would fit without certain pods, and nominated pods count as if they were running. A view
 //! records these differences and the resulting sums; the node and the counts per topology are not copied.
 
-use crate::host_ports::HostPorts;
 use crate::node_info::NodeInfo;
 use crate::plugins::node_volume_limits::CsiVolume;
 use crate::pod_info::{PodInfo, Resources};
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 
 #[derive(Debug)]
@@ -24,8 +23,6 @@ struct Trial<'a> {
     /// Added (1) and removed (-1) pods by uid.
     differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
     requested: Resources,
-    /// Collected at the first use, because most pods need no host port.
-    host_ports: OnceCell<HostPorts>,
     pod_count: i64,
     /// All additions and removals, in their order.
     changes: Vec<(&'a PodInfo, i64)>,
@@ -145,19 +142,12 @@ impl<'a> NodeView<'a> {
         self.trial.as_ref().map_or(&self.info.requested, |trial| &trial.requested)
     }
 
-    /// Ports that the pods use on the node.
-    pub fn host_ports(&self) -> &HostPorts {
-        let Some(trial) = &self.trial else { return &self.info.host_ports };
-        trial.host_ports.get_or_init(|| HostPorts::of(self.pods().flat_map(|pod| &pod.host_ports)))
-    }
-
     fn change(&mut self, pod: &'a PodInfo, sign: i64) {
         let pod_count = self.pod_count();
         let trial = self.trial.get_or_insert_with(|| {
             Box::new(Trial {
                 differences: BTreeMap::new(),
                 requested: self.info.requested.clone(),
-                host_ports: OnceCell::new(),
                 pod_count,
                 changes: Vec::new(),
                 tallies: RefCell::default(),
@@ -165,9 +155,6 @@ impl<'a> NodeView<'a> {
             })
         });
         trial.requested.add(&pod.requests, sign);
-        if let Some(taken) = trial.host_ports.get_mut() {
-            pod.host_ports.iter().for_each(|port| if sign > 0 { taken.add(port) } else { taken.remove(port) });
-        }
         trial.pod_count += sign;
         trial.changes.push((pod, sign));
         if trial.differences.remove(pod.uid()).is_none() {

@@ -23,8 +23,8 @@ impl Plugin for NodePorts {
     }
 
     fn filter(&self, state: &CycleState, pod: &PodInfo, node: &NodeView) -> Result<(), Rejection> {
-        // The first check avoids `host_ports`, which in a trial reads all pods of the node.
-        if !pod.host_ports.is_empty() && node.host_ports().conflict(&state.host_ports) {
+        // The first check avoids `uses_any_port`, which in a trial reads all pods of the node.
+        if !pod.host_ports.is_empty() && uses_any_port(node, &state.host_ports) {
             return Err(Rejection::resolvable("node(s) didn't have free ports for the requested pod ports"));
         }
         Ok(())
@@ -39,4 +39,13 @@ impl Plugin for NodePorts {
             _ => Hint::Skip,
         }
     }
+}
+
+fn uses_any_port(node: &NodeView, wanted: &HostPorts) -> bool {
+    if !node.is_trial() {
+        return node.info.host_ports.conflict(wanted);
+    }
+    // Preemption calls this for each possible victim. The weights are kept, so the other pods are not compared again.
+    let weigh = |other: &PodInfo| i64::from(HostPorts::of(&other.host_ports).conflict(wanted));
+    node.weigh_pods(std::ptr::from_ref(wanted).addr(), weigh) > 0
 }

@@ -4,9 +4,10 @@ use crate::framework::{ClusterEvent, CycleState, Hint, Plugin, Rejection};
 use crate::plugins::node_affinity::required;
 use crate::pod_info::PodInfo;
 use crate::snapshot::Snapshot;
-use crate::topology::{SELECTOR_SIZE_MAX, Term};
+use crate::topology::{Effect, SELECTOR_SIZE_MAX, Term};
 use api_client::selector::selector_size;
 use k8s_openapi::api::core::v1::NodeAffinity;
+use std::collections::BTreeSet;
 
 /// Affinity terms and spread constraints of one pod. Each can cause a scan of all pods while other pods wait.
 const TERMS_MAX: usize = 100;
@@ -46,7 +47,8 @@ fn unsupported(pod: &PodInfo) -> Option<&'static str> {
     let of_constraints = pod.spread_constraints().iter().map(|constraint| {
         selector_size(constraint.label_selector.as_ref()) + constraint.match_label_keys.as_ref().map_or(0, Vec::len)
     });
-    if pod.terms.iter().map(Term::selector_size).chain(of_constraints).sum::<usize>() > SELECTOR_SIZE_MAX {
+    let size = pod.terms.iter().map(Term::selector_size).chain(of_constraints).sum::<usize>();
+    if size + repeated_size(pod) > SELECTOR_SIZE_MAX {
         return Some("pod affinity terms and spread constraints with more than 1000 requirements and values");
     }
     if pod.node_affinity().is_some_and(is_too_large) {
@@ -56,6 +58,13 @@ fn unsupported(pod: &PodInfo) -> Option<&'static str> {
         return Some("more than 1000 tolerations");
     }
     None
+}
+
+/// All required affinity terms are matched again for each of their topology keys after the first.
+fn repeated_size(pod: &PodInfo) -> usize {
+    let terms = || pod.terms.iter().filter(|term| term.effect == Effect::Require);
+    let keys: BTreeSet<&str> = terms().map(|term| term.key.as_str()).collect();
+    keys.len().saturating_sub(1) * terms().map(|term| term.selector_size().max(1)).sum::<usize>()
 }
 
 fn is_too_large(affinity: &NodeAffinity) -> bool {

@@ -99,3 +99,18 @@ fn the_host_ports_of_a_node_are_not_read_for_each_possible_victim() {
     }
     assert_eq!(bench.schedule("p port=80 priority=5"), "preempt x on a");
 }
+
+/// Comparing them for each victim would take half a minute without optimization.
+#[test]
+fn two_large_sets_of_host_ports_are_not_compared_for_each_possible_victim() {
+    let spec = |prefix: &str| {
+        let port =
+            |number| serde_json::json!({"containerPort": 1, "hostPort": 1, "hostIP": format!("{prefix}{number}")});
+        serde_json::json!({"containers": [{"name": "c", "ports": (0..20_000).map(port).collect::<Vec<_>>()}]})
+    };
+    let mut bench = Bench::new(&["a pods=2402"], &["x node=a", &format!("large priority=5 node=a spec={}", spec("a"))]);
+    for number in 0..2400 {
+        bench.cache.confirm(&pod(&format!("m{number} priority=1 node=a")));
+    }
+    assert_eq!(bench.schedule(&format!("p priority=5 spec={}", spec("b"))), "preempt x on a");
+}

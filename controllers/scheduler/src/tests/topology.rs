@@ -311,3 +311,14 @@ fn a_running_pod_with_too_many_empty_terms_does_not_affect_new_pods() {
     check(&[&running(1000)], "p", "a b d");
     check(&[&running(1001)], "p", "a b c d");
 }
+
+#[test]
+fn required_affinity_terms_count_once_for_each_topology_key() {
+    let selector = json!({"matchExpressions": vec![json!({"key": "a", "operator": "DoesNotExist"}); 300]});
+    for (keys, is_rejected) in [(["zone", "zone"], false), (["zone", "host"], true)] {
+        let terms = keys.map(|key| json!({"topologyKey": key, "labelSelector": selector}));
+        let spec = json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}});
+        let found = Bench::new(NODES, &[]).schedule(&format!("p spec={spec}"));
+        assert_eq!(found.contains("more than 1000 requirements and values"), is_rejected, "{found}");
+    }
+}
