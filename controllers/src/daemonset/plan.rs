@@ -115,7 +115,7 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
 }
 
 fn place_pods(observed: &Observed<'_>, places: &Places<'_>) -> Plan {
-    let mut plan = Plan::default();
+    let (mut plan, has_surge) = (Plan::default(), observed.max_surge(1) > 0);
     for (node, place) in places {
         let alive = || place.pods.iter().copied().filter(|pod| !is_terminating(&pod.metadata));
         if place.fit == Fit::No {
@@ -125,7 +125,7 @@ fn place_pods(observed: &Observed<'_>, places: &Places<'_>) -> Plan {
         let (ended, running): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) = alive().partition(|pod| is_finished(pod));
         let has_ended = !ended.is_empty();
         plan.ended.extend(ended.into_iter().cloned());
-        if observed.max_surge(1) == 0 {
+        if !has_surge {
             if place.pods.is_empty() && place.fit == Fit::Yes {
                 plan.create.push((*node).to_owned());
             }

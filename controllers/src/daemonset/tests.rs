@@ -292,3 +292,12 @@ async fn a_duplicate_revision_is_deleted_and_its_pods_keep_running() {
     assert_eq!(hashes(revisions), json!(["old", "current"]));
     assert_eq!(hashes(pods), json!(["old", "current", "current"]));
 }
+
+/// Parsing it for each node would take minutes without optimization.
+#[test]
+fn a_long_percentage_is_not_parsed_for_each_node() {
+    let set = set(rolling(json!(0), json!("0".repeat(1_400_000) + "1%")));
+    let nodes: Vec<_> = (0..10_000).map(|number| (Fit::Yes, node(&format!("n{number}"), ""))).collect();
+    let plan = plan::plan(&Observed { set: &set, nodes: &nodes, pods: &[], hash: "h2", now: NOW.parse().unwrap() });
+    assert_eq!(plan.create[0], "n0");
+}

@@ -130,7 +130,7 @@ fn proportional(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Vec<
     let mut added = 0_i32;
     let mut sizes = Vec::with_capacity(sets.len());
     for set in &sets {
-        let share = if to_add == 0 { 0 } else { proportion(set, deployment, to_add, added) };
+        let share = if to_add == 0 { 0 } else { proportion(set, deployment, allowed, to_add, added) };
         added = added.saturating_add(share);
         sizes.push(set_replicas(set).saturating_add(share));
     }
@@ -142,7 +142,7 @@ fn proportional(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Vec<
     sets.into_iter().zip(sizes).filter(|(set, size)| set_replicas(set) != *size || stale(set)).collect()
 }
 
-fn proportion(set: &ReplicaSet, deployment: &Deployment, to_add: i32, added: i32) -> i32 {
+fn proportion(set: &ReplicaSet, deployment: &Deployment, allowed: i32, to_add: i32, added: i32) -> i32 {
     let size = set_replicas(set);
     if size == 0 || to_add == added {
         return 0;
@@ -153,9 +153,8 @@ fn proportion(set: &ReplicaSet, deployment: &Deployment, to_add: i32, added: i32
         let annotated = annotation(&set.metadata, MAX_REPLICAS).and_then(|text| text.parse::<i32>().ok());
         let status = deployment.status.as_ref().and_then(|status| status.replicas);
         let before = annotated.or(status).filter(|before| *before > 0).unwrap_or(1);
-        let total = max_pods(deployment);
         // Rounds to the nearest integer, as `integer.RoundToInt32` does in kube-controller-manager.
-        let grown = (f64::from(size) * f64::from(total) / f64::from(before)).round();
+        let grown = (f64::from(size) * f64::from(allowed) / f64::from(before)).round();
         #[allow(clippy::cast_possible_truncation, reason = "replicas fit in 32 bits")]
         let grown = grown as i32;
         grown - size

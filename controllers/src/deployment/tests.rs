@@ -391,3 +391,12 @@ fn a_terminating_deployment_has_no_deadline() {
     progress::set_condition(&mut status, progress::condition("Progressing", "True", progress::reason::NEW, "", now()));
     assert_eq!(progress::seconds_to_deadline(&deployment, &status, now()), None);
 }
+
+/// Parsing it for each set would take minutes without optimization.
+#[test]
+fn a_long_percentage_is_not_parsed_for_each_set() {
+    let text = format!("image=v2 paused surge={}1%", "0".repeat(1_400_000));
+    let observed = observe(&text, &["v1 size=1 max=2"]);
+    let sets = vec![Arc::clone(&observed.sets[0]); 10_000];
+    assert_eq!(super::scale::scale(&observed.deployment, None, &sets).len(), 1);
+}

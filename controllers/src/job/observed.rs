@@ -146,18 +146,19 @@ impl IndexState {
         };
         let failed = with_pods(&failed, &succeeded, &is_failed);
         let active: HashSet<i64> = observed.active().filter_map(|pod| index_of(pod)).collect();
-        let mut replaced: HashMap<i64, Arc<Pod>> = HashMap::new();
+        let mut candidates: HashMap<i64, Vec<&Arc<Pod>>> = HashMap::new();
         let age = |pod: &Pod| {
             let [counted, ignored] = [INDEX_FAILURES, INDEX_IGNORED_FAILURES].map(|key| failures_in(pod, key));
             (counted.saturating_add(ignored), finished_at(pod))
         };
         for pod in observed.tracked().filter(|pod| observed.has_failed(pod)) {
             let Some(index) = observed.valid_index(pod) else { continue };
-            let waits = !succeeded.contains(index) && !failed.contains(index) && !active.contains(&index);
-            if waits && replaced.get(&index).is_none_or(|other| age(other) <= age(pod)) {
-                replaced.insert(index, Arc::clone(pod));
+            if !succeeded.contains(index) && !failed.contains(index) && !active.contains(&index) {
+                candidates.entry(index).or_default().push(pod);
             }
         }
+        let last = |pods: Vec<&Arc<Pod>>| pods.into_iter().max_by_key(|pod| age(pod)).cloned();
+        let replaced = candidates.into_iter().filter_map(|(index, pods)| Some((index, last(pods)?))).collect();
         Self { before, succeeded, failed: Some(failed), replaced }
     }
 }

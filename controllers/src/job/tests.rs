@@ -327,3 +327,13 @@ fn a_job_is_finished_when_its_pods_have_ended_and_are_counted() {
     assert_eq!((status.failed, status.completion_time), (Some(2), None));
     assert_eq!(status.conditions.unwrap().last().unwrap().type_, "Failed");
 }
+
+/// Parsing its annotation for each other pod would take minutes without optimization.
+#[test]
+fn the_last_failed_pod_of_an_index_is_evaluated_once() {
+    let spec = json!({"completionMode": "Indexed", "backoffLimit": i32::MAX, "backoffLimitPerIndex": 5});
+    let mut pods = vec![pod(&format!("last Failed index=0 failures={}2", "0".repeat(1_000_000)))];
+    pods.extend((0..10_000).map(|number| pod(&format!("p{number} Failed index=0"))));
+    let new = first_new_pod(&job(&spec, &serde_json::from_str(STARTED).unwrap()), &pods);
+    assert_eq!(annotation(&new.metadata, INDEX_FAILURES), Some("3"));
+}
