@@ -11,7 +11,10 @@ use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
 use std::io::Write;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,13 +76,29 @@ fn install_queue(format: Format, default_filter: &str, outputs: Vec<impl Write +
 /// Returns false if there is a subscriber already.
 fn install(format: Format, default_filter: &str, writer: BoxMakeWriter) -> bool {
     let filter = EnvFilter::try_from_env("RAFTSMAN_LOG").unwrap_or_else(|_| EnvFilter::new(default_filter));
+    let without_responses = filter_fn(|event| !may_contain_response(event));
     // A failed write would be reported with `eprintln!`, which panics if standard error is a file on a full disk.
     let builder = tracing_subscriber::fmt().log_internal_errors(false).with_env_filter(filter).with_writer(writer);
     let outcome = match format {
-        Format::Text => builder.with_ansi(false).map_event_format(|inner| Limited::new(inner, format)).try_init(),
-        Format::Json => builder.json().map_event_format(|inner| Limited::new(inner, format)).try_init(),
+        Format::Text => builder
+            .with_ansi(false)
+            .map_event_format(|inner| Limited::new(inner, format))
+            .finish()
+            .with(without_responses)
+            .try_init(),
+        Format::Json => builder
+            .json()
+            .map_event_format(|inner| Limited::new(inner, format))
+            .finish()
+            .with(without_responses)
+            .try_init(),
     };
     outcome.inspect_err(|_| tracing::debug!("logs were already set up")).is_ok()
+}
+
+/// kube logs the whole body of a response that it cannot decode, which can be a Secret. Its caller gets the error, too.
+fn may_contain_response(event: &tracing::Metadata<'_>) -> bool {
+    event.target() == "kube_client::client" && *event.level() == tracing::Level::WARN
 }
 
 /// Reports panics as log lines, with their format and limits. If the filter would hide them, they stay on standard error.
@@ -115,6 +134,18 @@ mod tests {
         child.arg("--nocapture").env_remove("RUST_BACKTRACE");
         let output = child.arg(test).env(IN_CHILD, "1").env_remove("RAFTSMAN_LOG").output().unwrap();
         Some(String::from_utf8(output.stderr).unwrap())
+    }
+
+    #[test]
+    fn responses_that_kube_cannot_decode_are_not_logged() {
+        let events = || {
+            tracing::warn!(target: "kube_client::client", "a Secret");
+            tracing::debug!(target: "kube_client::client::builder", "a request");
+        };
+        let Some(log) = log_of("responses_that_kube_cannot_decode_are_not_logged", Format::Text, events) else {
+            return;
+        };
+        assert!(!log.contains("a Secret") && log.contains("a request"), "{log}");
     }
 
     #[test]
