@@ -183,8 +183,9 @@ impl Certificates {
             |pem: &&String| Facts::of(pem).is_ok_and(|facts| facts.public_key == key.subject_public_key_info());
         let issued = outcome.as_ref().ok().filter(is_own).map(|pem| format!("{}\n{}", pem.trim(), key.serialize_pem()));
         if let Some(pem) = &issued {
-            files::write_private(&self.file(identity), pem.as_bytes())?;
+            // Installed before it is saved: a failed write may have replaced the file, and `is_due` would then cause no retry.
             self.install(identity, pem);
+            files::write_private(&self.file(identity), pem.as_bytes())?;
             tracing::info!(?identity, "received a certificate");
         }
         std::fs::remove_file(&key_file).with_context(|| format!("cannot delete {}", key_file.display()))?;
@@ -357,5 +358,30 @@ mod tests {
             never = respond(&listener, &pki, responses) => match never {},
         };
         assert_eq!(error, "Denied");
+    }
+
+    #[tokio::test]
+    async fn a_renewed_certificate_is_used_although_saving_it_fails() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let folder = tempfile::tempdir().unwrap();
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        pki.ensure_server("a", &[]).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let agent = agent_of(&listener, &pki.ca_certificate().unwrap(), folder.path());
+        let (file, pair) = (agent.file(Identity::Node), pki.pair("admin").unwrap());
+        files::write_private(&file.with_extension("key"), pair.key.as_bytes()).unwrap();
+        // A folder in its place makes the write fail.
+        std::fs::create_dir(&file).unwrap();
+        let issued = json!({
+            "metadata": {},
+            "spec": {"request": "", "signerName": ""},
+            "status": {"certificate": STANDARD.encode(&pair.certificate)},
+        });
+        let error = tokio::select! {
+            renewed = agent.renew(Identity::Node) => renewed.unwrap_err().to_string(),
+            never = respond(&listener, &pki, vec![(200, issued)]) => match never {},
+        };
+        assert!(error.starts_with("cannot write"), "{error}");
+        assert!(agent.link.has_certificate(Identity::Node));
     }
 }

@@ -123,6 +123,11 @@ impl Link {
         state.certificates.insert(identity, certificate);
         state.clients.clear();
     }
+
+    #[cfg(test)]
+    pub(super) fn has_certificate(&self, identity: Identity) -> bool {
+        self.0.lock().certificates.contains_key(&identity)
+    }
 }
 
 impl State {

@@ -30,6 +30,8 @@ pub(super) struct Certificates {
     /// Names in the certificates of this server.
     names: Vec<String>,
     used: Files,
+    /// True after a failed replacement: some parts of the server can have other files than `used`.
+    is_partly_replaced: bool,
     /// The CA that the API server trusts. It is newer than the one in `used` while another file is invalid.
     root_ca: watch::Sender<String>,
 }
@@ -82,7 +84,7 @@ impl Certificates {
         renew(config, pki, &names)?;
         let used = Files::read(pki, &config.name)?;
         let root_ca = watch::Sender::new(used.ca.clone());
-        Ok(Self { config: config.clone(), pki: pki.clone(), names, used, root_ca })
+        Ok(Self { config: config.clone(), pki: pki.clone(), names, used, is_partly_replaced: false, root_ca })
     }
 
     /// The certificate and keys for the API server to start with.
@@ -111,14 +113,15 @@ impl Certificates {
         }
         renew(&self.config, &self.pki, &self.names)?;
         let found = Files::read(&self.pki, &self.config.name)?;
-        if found == self.used {
+        if found == self.used && !self.is_partly_replaced {
             return Ok(false);
         }
+        self.is_partly_replaced = true;
         running.api.replace_front_proxy(found.front_proxy.clone())?;
         self.replace_in_api(&running.api, &found, &found.ca)?;
         running.members.iter().for_each(Members::use_replaced_certificates);
         super::write_kubeconfig(&self.config, &self.pki, &running.api)?;
-        self.used = found;
+        (self.used, self.is_partly_replaced) = (found, false);
         Ok(true)
     }
 
@@ -411,5 +414,30 @@ mod tests {
         let expired = pki.pair("admin").expect("a pair").certificate;
         let _ = tokio::time::timeout(REFRESH_INTERVAL * 3 / 2, renew_during_start(&pki)).await;
         assert_ne!(pki.pair("admin").expect("a pair").certificate, expired);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_certificate_can_be_rolled_back_after_an_incomplete_replacement() -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let config = config(&folder.path().join("data"));
+        let stages = Stages::default();
+        let ControlPlane { pki, mut certificates, member, api, .. } = start_control_plane(&config, &stages).await?;
+        let running = Running { api: api.clone(), members: Some(member.members()) };
+        let (old, before) = (pki.pair("default.apiserver")?, shown_certificate(&api, &pki).await);
+
+        // A folder in its place makes the last step fail.
+        let kubeconfig = crate::kubeconfig::path(&config.data_dir);
+        std::fs::remove_file(&kubeconfig)?;
+        std::fs::create_dir(&kubeconfig)?;
+        pki.renew(&["default.apiserver".to_owned()], None)?;
+        certificates.refresh(None, &running).expect_err("no kubeconfig");
+        assert_ne!(shown_certificate(&api, &pki).await, before);
+
+        std::fs::remove_dir(&kubeconfig)?;
+        std::fs::write(pki.certificate_file("default.apiserver"), old.certificate)?;
+        std::fs::write(pki.key_file("default.apiserver"), old.key)?;
+        certificates.refresh(None, &running)?;
+        assert!(shown_certificate(&api, &pki).await == before, "the new certificate is still in use");
+        stages.shut_down(&api, &member).await
     }
 }
