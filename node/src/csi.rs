@@ -6,7 +6,7 @@
 //! afterwards: unstage, remove that record, remove the volume from volumesInUse
 //! ```
 //!
-//! The only state is the records, their `unpublished` markers, and the staging folders. Each record and folder
+//! The only lasting state is the records, their `unpublished` markers, and the staging folders. Each record and folder
 //! exists before the first call and until after the last, and all calls are idempotent, so the agent may crash at any step.
 //!
 //! A step is undone only if it may have had an effect. A driver that rejects a volume also rejects its release, and the pod could then
@@ -27,6 +27,7 @@ mod volume;
 use crate::hardware::Hardware;
 use crate::locks::Locks;
 use crate::tasks::blocking;
+use crate::volumes::tokens::Tokens;
 use driver::Driver;
 use kube::Client;
 use messages::Release;
@@ -34,7 +35,7 @@ use record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use unstage::Pending;
 
 pub(crate) use record::published_path;
@@ -54,6 +55,8 @@ pub(crate) struct Csi {
     in_use: watch::Sender<BTreeSet<String>>,
     /// The records in staging folders, by unique name. An entry changes only under the lock of its volume.
     to_unstage: watch::Sender<BTreeMap<String, Pending>>,
+    /// The tokens that drivers have requested, by the uid of their pod. A pod can have thousands of inline volumes.
+    tokens: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Tokens>>>>,
 }
 
 impl Csi {
@@ -72,7 +75,16 @@ impl Csi {
         let in_use = watch::Sender::new(attached.map(|record| record.unique_name()).collect());
         let pending = staged.into_iter().map(|record| (record.unique_name(), Pending::new(record)));
         let to_unstage = watch::Sender::new(pending.collect());
-        Self { client, root, node_name, drivers: watch::Sender::default(), locks: Locks::default(), in_use, to_unstage }
+        Self {
+            client,
+            root,
+            node_name,
+            drivers: watch::Sender::default(),
+            locks: Locks::default(),
+            in_use,
+            to_unstage,
+            tokens: parking_lot::Mutex::default(),
+        }
     }
 
     /// Does the work that belongs to no pod, until the future is dropped.
@@ -86,6 +98,7 @@ impl Csi {
 
     /// Unpublishes all volumes of a pod. Unused ones are unstaged in the background, or here if their record cannot be moved.
     pub(crate) async fn tear_down(&self, uid: &str) -> Result<(), String> {
+        self.tokens.lock().remove(uid);
         let (root, uid) = (self.root.clone(), uid.to_owned());
         let mut records: Vec<Record> =
             blocking(move || Record::of_pod(&root, &uid).into_iter().collect()).await.map_err(shown)?;

@@ -9,12 +9,13 @@ use crate::api_request::{API_MAX, request};
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
-use crate::volumes::{in_volumes, mounts, tokens};
+use crate::volumes::{in_volumes, mounts};
 use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::Api;
 use serde_json::json;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Checks of an attachment before the pod gets an event and its worker tries again.
@@ -173,14 +174,15 @@ impl Csi {
     /// Adds the service account tokens that the driver requests, as JSON by audience.
     async fn add_tokens(&self, pod: &Pod, rules: &CSIDriverSpec, publish: &mut Publish) -> Result<(), String> {
         let Some(requests) = rules.token_requests.as_ref().filter(|all| !all.is_empty()) else { return Ok(()) };
-        let mut all = json!({});
+        let tokens = Arc::clone(self.tokens.lock().entry(uid(pod).to_owned()).or_default());
+        let (mut tokens, mut all) = (tokens.lock().await, json!({}));
         for wanted in requests {
             let projection = ServiceAccountTokenProjection {
                 audience: Some(wanted.audience.clone()).filter(|audience| !audience.is_empty()),
                 expiration_seconds: wanted.expiration_seconds,
                 ..ServiceAccountTokenProjection::default()
             };
-            let response = tokio::time::timeout(API_MAX, tokens::request(&self.client, pod, &projection)).await;
+            let response = tokio::time::timeout(API_MAX, tokens.get(&self.client, pod, &projection)).await;
             let (token, expires) = response.map_err(|_| "failed to fetch token: the API server does not respond")??;
             all[&wanted.audience] = json!({ "token": token, "expirationTimestamp": expires.to_string() });
         }

@@ -424,3 +424,24 @@ async fn an_attachment_that_exceeds_the_limit_updates_it() {
     let written = node.api.until(|write| (write.body["spec"]["drivers"] == entries(2)).then_some(()));
     tokio::time::timeout(WAIT_MAX, written).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_volumes_of_a_pod_share_their_tokens() {
+    let root = tempfile::tempdir().unwrap();
+    let rules = json!({"volumeLifecycleModes": ["Ephemeral"], "tokenRequests": [{"audience": "vault"}]});
+    let node = Node::start(root.path(), rules).await;
+    let token = json!({"token": "t", "expirationTimestamp": "2100-01-01T00:00:00Z"});
+    node.api.respond_at("/token", json!({"metadata": {}, "status": token}));
+    let requests_after = async |uid: &str, name: &str| {
+        let volume = Volume::inline(&pod(uid), name, &from_value(json!({"driver": "disks"})).unwrap());
+        node.csi.set_up(&pod(uid), name, &volume, false).await.unwrap();
+        let sent = &node.last::<Publish>().volume_context["csi.storage.k8s.io/serviceAccount.tokens"];
+        assert_eq!(serde_json::from_str::<Value>(sent).unwrap(), json!({"vault": token}));
+        node.api.writes().iter().filter(|write| write.path.ends_with("/token")).count()
+    };
+    assert_eq!(requests_after("a", "first").await, 1);
+    assert_eq!(requests_after("a", "second").await, 1);
+    assert_eq!(requests_after("b", "first").await, 2);
+    node.release("a").await;
+    assert_eq!(requests_after("a", "first").await, 3, "the tokens of a released pod are dropped");
+}

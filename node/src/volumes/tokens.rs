@@ -28,11 +28,12 @@ struct CachedToken {
     token: String,
     requested_at: Timestamp,
     renew_at: Timestamp,
+    expires: Timestamp,
 }
 
 impl CachedToken {
     fn new(token: String, now: Timestamp, expires: Timestamp) -> Self {
-        Self { token, requested_at: now, renew_at: renew_at(now, expires) }
+        Self { token, requested_at: now, renew_at: renew_at(now, expires), expires }
     }
 
     /// False if the token is due, or if the clock was set back, so that its age is unknown.
@@ -62,6 +63,20 @@ impl Tokens {
             errors.extend(self.ensure_one(client, pod, &projection).await.err().map(|error| (volume, error)));
         }
         errors
+    }
+
+    /// Returns a token and its expiry. Requests it if it is missing or due for renewal.
+    pub async fn get(
+        &mut self,
+        client: &Client,
+        pod: &Pod,
+        projection: &ServiceAccountTokenProjection,
+    ) -> Result<(&str, Timestamp), String> {
+        // An expired token must not hide a failed renewal.
+        self.cached.retain(|_, cached| cached.expires > Timestamp::now());
+        self.ensure_one(client, pod, projection).await?;
+        let cached = &self.cached[&key(projection)];
+        Ok((&cached.token, cached.expires))
     }
 
     /// The message of an error is the kubelet's.
