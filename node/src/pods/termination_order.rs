@@ -9,38 +9,39 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug)]
 pub(super) struct TerminationOrder {
     containers: BTreeMap<String, Entry>,
+    /// One token per container, cancelled when it ends: first the app containers, then the sidecars in reverse order.
+    ends: Vec<CancellationToken>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Entry {
     ended: CancellationToken,
-    /// Containers that have to end first.
-    after: Vec<String>,
+    /// The container waits for this many of the first `ends`.
+    earlier_count: usize,
 }
 
 impl TerminationOrder {
     /// The order for the containers with the names in `stopping`.
     pub(super) fn new<'a>(pod: &Pod, stopping: impl Iterator<Item = &'a str>) -> Self {
-        let mut containers: BTreeMap<String, Entry> = stopping
-            .map(|name| (name.to_owned(), Entry { ended: CancellationToken::new(), after: Vec::new() }))
-            .collect();
-        let Some(spec) = &pod.spec else { return Self { containers } };
-        let mut earlier: Vec<String> = spec.containers.iter().map(|container| container.name.clone()).collect();
-        earlier.retain(|name| containers.contains_key(name));
+        let mut containers: BTreeMap<_, _> = stopping.map(|name| (name.to_owned(), Entry::default())).collect();
+        let Some(spec) = &pod.spec else { return Self { containers, ends: Vec::new() } };
+        let apps = spec.containers.iter().filter_map(|container| containers.get(&container.name));
+        let mut ends: Vec<_> = apps.map(|entry| entry.ended.clone()).collect();
         let sidecars = spec.init_containers.iter().flatten().rev().filter(|container| is_sidecar(container));
         for sidecar in sidecars {
             if let Some(entry) = containers.get_mut(&sidecar.name) {
-                entry.after.clone_from(&earlier);
-                earlier.push(sidecar.name.clone());
+                entry.earlier_count = ends.len();
+                ends.push(entry.ended.clone());
             }
         }
-        Self { containers }
+        Self { containers, ends }
     }
 
     /// Waits until all containers that have to end before this one have ended.
     pub(super) async fn wait_for_turn(&self, name: &str) {
-        for earlier in self.containers.get(name).into_iter().flat_map(|entry| &entry.after) {
-            self.containers[earlier].ended.cancelled().await;
+        let count = self.containers.get(name).map_or(0, |entry| entry.earlier_count);
+        for end in &self.ends[..count] {
+            end.cancelled().await;
         }
     }
 
@@ -77,5 +78,14 @@ mod tests {
         assert_eq!(ready(), ["second", "web", "worker"]);
         order.ended("second");
         assert_eq!(ready(), names);
+    }
+
+    #[test]
+    fn the_order_has_each_name_once() {
+        let names: Vec<String> = (0..100).map(|number| format!("sidecar-{number}")).collect();
+        let sidecars: Vec<_> = names.iter().map(|name| json!({"name": name, "restartPolicy": "Always"})).collect();
+        let pod: Pod = serde_json::from_value(json!({"spec": {"initContainers": sidecars, "containers": []}})).unwrap();
+        let order = TerminationOrder::new(&pod, names.iter().map(String::as_str));
+        assert_eq!(format!("{order:?}").matches("sidecar-").count(), names.len());
     }
 }
