@@ -65,7 +65,7 @@ impl Context {
 pub(crate) struct Applied {
     resources: ResourceRequirements,
     pub(crate) size: Size,
-    /// True if the container may have lower limits, because a restart of the agent has interrupted a resize.
+    /// True if the container may have other limits, because an error or a restart of the agent has interrupted a resize.
     pub(crate) is_uncertain: bool,
 }
 

@@ -92,6 +92,8 @@ pub struct Worker {
     is_failure_recorded: bool,
     /// The limits that this worker has last given to the pod's cgroup.
     cgroup_size: Option<Size>,
+    /// True if a later change of these limits has failed, and may be partly applied.
+    is_cgroup_uncertain: bool,
 }
 
 impl Worker {
@@ -135,6 +137,7 @@ impl Worker {
             backing_off: BTreeSet::new(),
             is_failure_recorded: false,
             cgroup_size: None,
+            is_cgroup_uncertain: false,
         }
     }
 

@@ -7,7 +7,7 @@ use rand::Rng;
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, lchown, symlink};
 use std::path::Path;
 
 use super::payload::{File, Payload};
@@ -29,7 +29,15 @@ pub fn write(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result
     let replaced = if is_current { Ok(()) } else { replace_data(target, payload, group) };
     let linked = replaced.and_then(|()| update_links(target, payload));
     linked.and(remove_unused_folders(target))?;
-    group.filter(|_| !is_current).map_or(Ok(()), |group| set_group(target, group))
+    match group {
+        Some(group) if !is_current || !has_group(target, group)? => set_group(target, group),
+        _ => Ok(()),
+    }
+}
+
+fn has_group(folder: &Path, group: u32) -> io::Result<bool> {
+    let found = fs::metadata(folder)?;
+    Ok(found.gid() == group && found.mode() & GROUP_ENTERS == GROUP_ENTERS)
 }
 
 fn replace_data(target: &Path, payload: &Payload, group: Option<u32>) -> io::Result<()> {
@@ -176,7 +184,6 @@ fn remove_link(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::MetadataExt;
 
     fn payload(files: &[(&str, &str)]) -> Payload {
         let file = |text: &str| File { data: text.as_bytes().to_vec(), mode: 0o640, owner: None };
@@ -274,5 +281,15 @@ mod tests {
                 assert!(found.iter().all(|found| found.mode() & GROUP_ENTERS == GROUP_ENTERS));
             }
         });
+    }
+
+    #[test]
+    fn the_top_folder_gets_its_group_after_an_interrupted_write() {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, files) = (folder.path(), payload(&[("a", "1")]));
+        let group = Some(fs::metadata(root).unwrap().gid());
+        replace_data(root, &files, group).unwrap();
+        write(root, &files, group).unwrap();
+        assert_eq!(fs::metadata(root).unwrap().mode() & GROUP_ENTERS, GROUP_ENTERS);
     }
 }

@@ -132,3 +132,18 @@ async fn a_resize_that_fails_leaves_the_old_resources_in_the_status() {
     let status = &failed.body["status"];
     assert_eq!((&status["containerStatuses"][0]["resources"], &status["resources"]), (&cpu("2"), &Value::Null));
 }
+
+/// The runtime can fail after it has changed some limits.
+#[tokio::test(start_paused = true)]
+async fn a_failed_resize_is_undone_in_the_runtime_when_it_is_reverted() {
+    let runtime = FaultyRuntime::new();
+    let (api, _supervisor, _folder) = run_agent(limited_pod("2", "2"), &runtime).await;
+    let id = runtime.inner.list_containers(Some("p")).await.unwrap().remove(0).id;
+    runtime.inject("update_container_resources", Fault::KeepsFailing);
+    api.change("pods", limited_pod("1", "2"));
+    until(|| runtime.was_called("update_container_resources")).await;
+    runtime.inject("update_container_resources", Fault::Fails);
+    api.change("pods", limited_pod("2", "2"));
+    until(|| runtime.updated(&id).is_some()).await;
+    assert_eq!(runtime.updated(&id).unwrap().cpu_quota, 200_000);
+}

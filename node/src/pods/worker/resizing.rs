@@ -67,6 +67,8 @@ impl Worker {
                 let mut resources = security::resources(pod, container, self.shared.options.capacity.memory_bytes);
                 memory::limit(&self.shared.options, pod, container, &mut resources);
                 let resources = self.confined(pod, container, resources);
+                // The call can fail after it has changed some limits.
+                self.context.applied.entry(one.id.clone()).and_modify(|applied| applied.is_uncertain = true);
                 let updated = self.shared.runtime.update_container_resources(&one.id, &resources).await;
                 updated.map_err(|error| error.to_string())?;
                 has_changed = true;
@@ -126,11 +128,13 @@ impl Worker {
 
     /// Creates the pod's cgroup or changes its limits.
     pub(super) async fn set_cgroup(&mut self, pod: &Pod, size: Size) -> Result<(), String> {
-        if let Some(cgroups) = self.shared.cgroups.as_ref().filter(|_| self.cgroup_size != Some(size)) {
+        let is_current = self.cgroup_size == Some(size) && !self.is_cgroup_uncertain;
+        if let Some(cgroups) = self.shared.cgroups.as_ref().filter(|_| !is_current) {
+            self.is_cgroup_uncertain = true;
             let set = cgroups.set_pod(pod, self.size_of_cgroup(pod, size), &self.shared.roster).await;
             set.map_err(|error| format!("failed to configure the cgroup of the pod: {error}"))?;
         }
-        self.cgroup_size = Some(size);
+        (self.cgroup_size, self.is_cgroup_uncertain) = (Some(size), false);
         Ok(())
     }
 
