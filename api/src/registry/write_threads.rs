@@ -43,10 +43,11 @@ struct State {
     is_large: Cell<bool>,
     /// True if the current poll has a thread of its own.
     has_thread: Cell<bool>,
+    /// Set by [`WriteThreads::enter`]. With these permits, [`run`] gives the next poll a thread of its own.
     for_next_poll: Cell<Option<Permits>>,
 }
 
-/// Runs a write. Outside of it, [`mark_as_large`] and [`WriteThreads::enter`] do nothing.
+/// Runs a write whose deadline is `end`. Outside of it, [`mark_as_large`] and [`WriteThreads::enter`] do nothing.
 pub(crate) fn run<F: Future>(end: Instant, mut write: Pin<&mut F>) -> impl Future<Output = F::Output> {
     let polls = poll_fn(move |cx| {
         let permits = WRITE.with(|state| state.for_next_poll.take());

@@ -59,7 +59,7 @@ impl Predicate {
         self.selector_conditions() + if self.derived.is_some() { DERIVED_CONDITIONS } else { 0 }
     }
 
-    /// Without the [`DerivedField`], which is computed once for all watches.
+    /// Number of conditions without the [`DerivedField`], which is computed once for all watches.
     pub(crate) fn selector_conditions(&self) -> usize {
         let labels = self.labels.as_ref().map_or(0, |labels| labels.requirements().len());
         labels + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
