@@ -57,6 +57,13 @@ fn applied(live: Option<&Value>, manager: &str, config: &Value) -> Value {
     object
 }
 
+/// The object after an update, as it is stored.
+fn updated(live: Option<&Value>, manager: &str, mut object: Value) -> Value {
+    pods().definition.conform(Schema::built_in(), &mut object).expect("a valid object");
+    record(&pods(), live, &mut object, &author(manager));
+    object
+}
+
 /// True if the object has all fields of the configuration.
 fn contains(object: &Value, config: &Value) -> bool {
     match config {
@@ -69,6 +76,19 @@ fn contains(object: &Value, config: &Value) -> bool {
             items.iter().all(|item| found.iter().any(|found| contains(found, item)))
         }
         scalar => object == scalar,
+    }
+}
+
+/// True if a map or list of `before` is missing in `after`. The items of lists are paired by their names.
+fn has_lost_collection(before: &Value, after: &Value) -> bool {
+    match (before, after) {
+        (Value::Object(_) | Value::Array(_), Value::Null) => true,
+        (Value::Object(fields), _) => fields.iter().any(|(name, field)| has_lost_collection(field, &after[name])),
+        (Value::Array(old), Value::Array(new)) => {
+            let mut named = old.iter().filter(|old| old["name"].is_string());
+            named.any(|old| new.iter().any(|new| new["name"] == old["name"] && has_lost_collection(old, new)))
+        }
+        _ => false,
     }
 }
 
@@ -90,6 +110,20 @@ fn an_empty_map_that_is_not_stored_is_added_by_each_apply() {
     }
 }
 
+/// As in kube-apiserver 1.34, the manager that created the list owns it until the second apply without items.
+#[test]
+fn an_empty_list_that_is_not_stored_is_added_by_each_apply() {
+    let config =
+        |finalizers: &[&str]| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"finalizers": finalizers}});
+    let mut live = updated(None, "creator", config(&["a"]));
+    live = applied(Some(&live), "one", &config(&["b"]));
+    live = updated(Some(&live), "two", config(&["b"]));
+    for is_owned in [true, false] {
+        live = applied(Some(&live), "one", &config(&[]));
+        assert_eq!(live["metadata"]["managedFields"].to_string().contains("f:finalizers"), is_owned, "{live}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -102,19 +136,15 @@ proptest! {
         for (manager, is_update, config) in steps {
             let manager = MANAGERS[manager];
             if is_update {
-                let mut object = config;
-                pods().definition.conform(Schema::built_in(), &mut object).expect("a valid object");
-                record(&pods(), live.as_ref(), &mut object, &author(manager));
-                live = Some(object);
+                live = Some(updated(live.as_ref(), manager, config));
                 continue;
             }
             let object = applied(live.as_ref(), manager, &config);
             prop_assert!(contains(&object, &config), "{object} lacks fields of {config}");
             let mut expected = object.clone();
             let mut again = applied(Some(&object), manager, &config);
-            // See `an_empty_map_that_is_not_stored_is_added_by_each_apply`: only the owners may change, and only once.
-            let has_labels = |object: &Value| object["metadata"]["labels"].is_object();
-            if live.as_ref().is_some_and(has_labels) && !has_labels(&object) {
+            // See the two tests of empty maps and lists above: only the owners may change, and only once.
+            if live.as_ref().is_some_and(|live| has_lost_collection(live, &object)) {
                 expected["metadata"]["managedFields"] = again["metadata"]["managedFields"].clone();
                 again = applied(Some(&again), manager, &config);
             }
