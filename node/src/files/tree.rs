@@ -24,7 +24,7 @@ const PRUNE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Levels that [`prune`] can return to, about 5 MB. Those further up need another descent.
 const PRUNED_LEVELS_MAX: usize = 1 << 16;
 
-/// Returns the bytes that a file or folder occupies. Other file systems that are mounted below it are not counted.
+/// Returns the bytes that a file or folder occupies. Folders of other file systems that are mounted below it are not counted.
 ///
 /// Stops early if `is_over` returns true or the folder is moved; the result is then too low.
 pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
@@ -61,11 +61,13 @@ pub(crate) fn walk(
         let name = entry.file_name();
         let Ok(at) = dir.fd() else { break };
         let Ok(found) = statat(at, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
-        if is_dot(name) || found.st_dev != device {
+        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        // On overlayfs, a file can report another device than its folder.
+        if is_dot(name) || is_folder && found.st_dev != device {
             continue;
         }
         visit(at, name);
-        if FileType::from_raw_mode(found.st_mode) != FileType::Directory {
+        if !is_folder {
             // Each hard link counts its share of the file. All links are in the same volume, so together they count it
             // once.
             bytes += blocks_bytes(found.st_blocks) / links(&found).max(1);
@@ -240,7 +242,8 @@ fn prune(parent: &OwnedFd, name: &CStr, is_over: impl Fn() -> bool) -> io::Resul
     remove_empty(parent, name).map(drop)
 }
 
-fn open(at: impl AsFd, path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+/// Opens a folder. Fails if the last name of the path is a link.
+pub(crate) fn open(at: impl AsFd, path: impl rustix::path::Arg) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(openat(at, path, flags, Mode::empty())?)
 }
@@ -373,5 +376,20 @@ mod tests {
         assert_eq!(prune(&top, c"d", || true).unwrap_err().kind(), io::ErrorKind::TimedOut);
         prune(&top, c"d", || steps.replace(steps.get() + 1) > 3000).unwrap();
         assert!(!root.path().join("d").exists());
+    }
+
+    #[test]
+    fn files_are_visited_on_an_overlay_of_two_file_systems() {
+        let root = tempfile::tempdir().unwrap();
+        let script = "mkdir lower top merged; mount -t tmpfs tmpfs top; mkdir top/upper top/work
+            mount -t overlay -o xino=off,lowerdir=lower,upperdir=top/upper,workdir=top/work overlay merged; touch merged/file";
+        let mounted = std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
+        let mut visited = 0;
+        walk(&root.path().join("merged"), 1, || false, |_, _| visited += 1);
+        crate::volumes::mounts::unmount_all(root.path()).unwrap();
+        if !mounted.unwrap().success() {
+            return eprintln!("skipped: this needs root and overlayfs");
+        }
+        assert_eq!(visited, 1);
     }
 }
