@@ -55,7 +55,8 @@ pub(crate) fn run_blocking(program: &str, arguments: &[&str], locked: &File) -> 
     standard_output(program, &Output { status, stdout, stderr })
 }
 
-fn command(program: &str) -> io::Result<std::process::Command> {
+/// A command for a program of the machine, without the variables that are meant only for this process.
+pub fn command(program: &str) -> io::Result<std::process::Command> {
     let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{program} is not installed"));
     find_program(program).map(node_cri::child::command).ok_or_else(missing)
 }

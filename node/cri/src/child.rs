@@ -1,4 +1,4 @@
-//! The environment of containerd, credential plugins and the tools for volumes and cgroups.
+//! The environment of containerd, credential plugins and the other programs that the agent runs.
 
 use std::ffi::OsStr;
 use std::process::Command;

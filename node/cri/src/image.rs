@@ -157,7 +157,7 @@ impl Importer {
 
     async fn import_from(&self, mut archive: impl AsyncBufRead + Unpin) -> Result<()> {
         let other = |error: std::io::Error| Error::new(ErrorKind::Other, format!("{}: {error}", self.ctr.display()));
-        let mut child = Command::new(&self.ctr)
+        let mut child = Command::from(crate::child::command(&self.ctr))
             .arg("-a")
             .arg(&self.socket)
             .args(["-n", NAMESPACE, "images", "import", "--snapshotter", self.snapshotter, "-"])
@@ -192,7 +192,7 @@ impl Importer {
 
     /// The command that syncs the file system of images. Unlike a system call, it occupies no thread while the disk is slow.
     fn sync_command(&self) -> Command {
-        let mut command = Command::new("sync");
+        let mut command = Command::from(crate::child::command("sync"));
         command.arg("-f").arg(self.socket.with_file_name("root"));
         command
     }

@@ -54,5 +54,24 @@ async fn output(command: &str, input: &str) -> io::Result<Output> {
     let path = std::env::var("PATH").unwrap_or_else(|_| "/usr/bin:/bin".to_owned());
     let mut words = command.split(' ');
     let mut program = Command::new(words.next().unwrap_or_default());
+    // These variables are meant only for this process.
+    program.env_remove("NOTIFY_SOCKET").env_remove("RAFTSMAN_TOKEN");
     program.args(words).env("PATH", format!("{path}:{SYSTEM_PATH}")).stdin(file).kill_on_drop(true).output().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs itself again with the variable, which cannot be set safely in a running process.
+    #[tokio::test]
+    async fn programs_do_not_inherit_the_token() {
+        if std::env::var_os("RAFTSMAN_TOKEN").is_some() {
+            return assert!(!run("env", "").await.unwrap().contains("RAFTSMAN_TOKEN"));
+        }
+        let mut again = Command::new(std::env::current_exe().unwrap());
+        again.arg("programs_do_not_inherit_the_token").env("RAFTSMAN_TOKEN", "secret");
+        let output = String::from_utf8(again.output().await.unwrap().stdout).unwrap();
+        assert!(output.contains("1 passed"), "{output}");
+    }
 }

@@ -18,7 +18,8 @@ pub(super) struct Lock {
 impl Lock {
     pub(super) fn take() -> io::Result<Self> {
         let arguments = ["--what=shutdown", "--mode=delay", "--who=raftsman", "--why=Stopping pods", "cat"];
-        let mut holder = Command::new("systemd-inhibit").args(arguments).stdin(Stdio::piped()).spawn()?;
+        let mut holder =
+            Command::from(programs::command("systemd-inhibit")?).args(arguments).stdin(Stdio::piped()).spawn()?;
         Ok(Self { _input: holder.stdin.take(), holder })
     }
 
@@ -39,7 +40,7 @@ pub(super) struct Signals {
 impl Signals {
     pub(super) fn start() -> io::Result<Self> {
         let filter = format!("--match=type='signal',sender='{SERVICE}',member='PrepareForShutdown'");
-        let mut command = Command::new("busctl");
+        let mut command = Command::from(programs::command("busctl")?);
         command.args(["monitor", "--json=short", &filter]).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut monitor = command.kill_on_drop(true).spawn()?;
         let output = monitor.stdout.take().expect("the output is a pipe");

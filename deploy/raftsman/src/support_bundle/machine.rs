@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 const PROGRAMS: [&str; 4] = ["containerd", "runc", "nft", "iptables"];
 /// Not the command lines and mount options of the machine, which can contain passwords.
@@ -93,7 +93,7 @@ pub(super) fn tail(mut reader: impl Read, bytes_max: usize) -> io::Result<String
 
 /// The end of the standard output of a program.
 fn output(program: &str, arguments: &[&str]) -> Result<String> {
-    let mut command = Command::new(node::find_program(program).with_context(|| format!("{program} is not installed"))?);
+    let mut command = node::programs::command(program)?;
     let mut child =
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let text = tail(child.stdout.take().expect("the output is a pipe"), SOURCE_BYTES_MAX);

@@ -30,7 +30,7 @@ impl Importer {
 
     async fn run_ctr(&self, arguments: &[&str]) -> Result<String> {
         let failed = |cause: &str| Error::new(ErrorKind::Other, format!("ctr {}: {cause}", arguments.join(" ")));
-        let mut command = Command::new(&self.ctr);
+        let mut command = Command::from(crate::child::command(&self.ctr));
         command.arg("-a").arg(&self.socket).args(["-n", NAMESPACE]).args(arguments);
         command.env("CONTAINERD_SNAPSHOTTER", self.snapshotter).kill_on_drop(true);
         let output = tokio::time::timeout(COMMAND_MAX, command.output()).await.map_err(|_| failed("timed out"))?;
