@@ -212,6 +212,10 @@ impl ContainerSetup {
         config.devices = storage::devices(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
         config.envs = envs;
         self.hardware.configure(pod, container, &mut config).await.map_err(ConfigError::Config)?;
+        if self.settings.may_mount {
+            let enforced = storage::read_only::enforce(&self.settings.root, pod, &container.name, config.mounts).await;
+            config.mounts = enforced.map_err(|error| ConfigError::Config(error.to_string()))?;
+        }
         Ok(config)
     }
 

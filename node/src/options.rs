@@ -133,8 +133,8 @@ pub struct Real {
     pub sandboxes: watch::Sender<SandboxAddresses>,
     /// The firewall records its policies here, for the workers of new pods.
     pub enforcement: watch::Sender<Enforcement>,
-    /// True to keep secrets and tokens in memory file systems. False only if the process is not allowed to mount.
-    pub secrets_in_memory: bool,
+    /// True to mount memory file systems for secrets and tokens, and read-only sources for read-only mounts. False only in tests.
+    pub may_mount: bool,
 }
 
 impl Real {

@@ -25,7 +25,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         firewall: None,
         sandboxes: tokio::sync::watch::Sender::default(),
         enforcement: tokio::sync::watch::Sender::default(),
-        secrets_in_memory: false,
+        may_mount: false,
     };
     let options = Options {
         node_name: "n1".to_owned(),

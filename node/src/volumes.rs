@@ -49,7 +49,7 @@ pub fn pod_folder(root: &Path, uid: &str) -> PathBuf {
 
 /// Folder of the volumes, in the folder of their pod.
 pub const VOLUMES: &str = "volumes";
-/// Folder of the mounted `subPath`s, in the folder of their pod.
+/// Folder of the bind mounts for `subPath`s and read-only mounts, in the folder of their pod.
 pub const SUB_PATHS: &str = "volume-subpaths";
 
 pub fn volume_folder(root: &Path, uid: &str, kind: &str, name: &str) -> PathBuf {

@@ -196,7 +196,7 @@ mod tests {
             firewall: None,
             sandboxes: tokio::sync::watch::Sender::default(),
             enforcement: tokio::sync::watch::Sender::default(),
-            secrets_in_memory: false,
+            may_mount: false,
         }
     }
 

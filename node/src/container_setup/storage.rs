@@ -6,6 +6,7 @@ mod devices;
 mod disk_tests;
 mod local;
 mod nested;
+pub(super) mod read_only;
 mod remote;
 mod removal;
 #[cfg(test)]
@@ -168,8 +169,7 @@ impl ContainerSetup {
             }
             free_bytes = free_bytes.min(left_bytes);
         }
-        let (root, in_memory, uid) =
-            (self.settings().root.clone(), self.settings().secrets_in_memory, uid(pod).to_owned());
+        let (root, in_memory, uid) = (self.settings().root.clone(), self.settings().may_mount, uid(pod).to_owned());
         let outcomes = in_volumes(pod, has_claims, move |abandoned| {
             // Thousands of volumes can name the same claim.
             let mut changed = BTreeSet::new();
@@ -283,6 +283,12 @@ fn volume_path(root: &Path, uid: &str, volume: &Volume) -> (PathBuf, bool) {
     }
     let path = csi::published_path(root, uid, &volume.name);
     (path.unwrap_or_else(|| volume_folder(root, uid, kind(volume), &volume.name)), is_read_only(volume))
+}
+
+/// True if an access to a volume of the pod may wait for a server.
+fn may_have_remote_volumes(pod: &Pod) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some())
 }
 
 fn has_generated_files(volume: &Volume) -> bool {

@@ -177,18 +177,17 @@ fn make(root: &OwnedFd, parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
 /// # Errors
 /// The mount failed.
 pub fn bind(source: &OwnedFd, target: &Path) -> Result<(), Error> {
-    let mounted = || -> io::Result<()> {
-        if let Some(parent) = target.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        if FileType::from_raw_mode(fstat(source)?.st_mode) == FileType::Directory {
-            fs::create_dir_all(target)?;
-        } else {
-            fs::File::create_new(target)?;
-        }
-        Ok(mount_bind(by_descriptor(source), target)?)
-    };
-    mounted().map_err(unprepared)
+    create_mount_point(source, target).map_err(unprepared)?;
+    mount_bind(by_descriptor(source), target).map_err(unprepared)
+}
+
+/// Creates a folder or an empty file, whichever `source` can be mounted on.
+pub(crate) fn create_mount_point(source: &OwnedFd, target: &Path) -> io::Result<()> {
+    if FileType::from_raw_mode(fstat(source)?.st_mode) == FileType::Directory {
+        return fs::create_dir_all(target);
+    }
+    target.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::File::create_new(target).map(drop)
 }
 
 #[cfg(test)]

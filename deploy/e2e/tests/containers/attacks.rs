@@ -1,6 +1,6 @@
 //! Attacks of a container on its node. They must not affect the server or other pods.
 
-use crate::cluster::{Cluster, pod};
+use crate::cluster::{Cluster, IMAGE, pod};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::process::Command;
@@ -54,4 +54,19 @@ pub(crate) fn the_lease_and_the_server_work_while_the_runtime_hangs(cluster: &mu
     signal("-CONT")?;
     outcome?;
     cluster.until_holds(ready, "True: ")
+}
+
+/// `/e/x` leads to `/e/a` until the volume is mounted there, and then to `/b`. So runc 1.1 makes the wrong mount read-only.
+pub(crate) fn links_in_a_mount_path_do_not_make_a_volume_writable(cluster: &Cluster) -> Result<()> {
+    let links = "busybox mkdir -p /e/a /e/p/q/r/s; busybox ln -s /e/p/q/r/s /e/a/l; busybox ln -s /e/a /e/p/b; \
+        busybox ln -s a/l/../../../b /e/x";
+    let further = format!(
+        "    volumeMounts: [{{name: e, mountPath: /e}}, {{name: b, mountPath: /b}}, {{name: c, mountPath: /e/x}}]
+  initContainers: [{{name: i, image: {IMAGE:?}, command: [/bin/sh, -c, {links:?}], volumeMounts: [{{name: e, mountPath: /e}}]}}]
+  volumes: [{{name: e, emptyDir: {{}}}}, {{name: b, emptyDir: {{}}}}, {{name: c, configMap: {{name: kube-root-ca.crt}}}}]"
+    );
+    cluster.apply(&script("links", "busybox touch /e/a/new 2>/dev/null; busybox ls /e/a", &further))?;
+    let files = cluster.until_some("kubectl logs links -c c", |out| (!out.is_empty()).then(|| out.to_owned()))?;
+    ensure!(files == "ca.crt\n", "{files}");
+    cluster.shell("kubectl delete pod links --now").map(drop)
 }

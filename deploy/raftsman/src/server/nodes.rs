@@ -190,7 +190,7 @@ pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwo
             firewall: network.firewall,
             sandboxes: network.sandboxes,
             enforcement: network.enforcement,
-            secrets_in_memory: true,
+            may_mount: true,
         }),
     })
 }

@@ -1,6 +1,6 @@
 //! Computes the volume mounts of a container, and prepares their subPaths.
 
-use super::{CLAIM, NFS, has_generated_files, kind, nested, volume_path, volumes_by_name};
+use super::{has_generated_files, may_have_remote_volumes, nested, volume_path, volumes_by_name};
 use crate::container_setup::environment::expand;
 use crate::pods::config::wants_recursive_read_only;
 use crate::pods::observed::uid;
@@ -84,8 +84,7 @@ pub(crate) async fn mounts(
         });
     }
     let all = list.clone();
-    let may_be_remote = volumes.values().any(|volume| matches!(kind(volume), CLAIM | NFS) || volume.csi.is_some());
-    let created = in_volumes(pod, may_be_remote, move |abandoned| {
+    let created = in_volumes(pod, may_have_remote_volumes(pod), move |abandoned| {
         nested::create_mount_points(&folder, all, &generated, &abandoned)
     });
     created.await.map_err(|error| error.to_string())?;

@@ -50,7 +50,7 @@ impl ContainerSetup {
     /// As [`Self::remove`].
     pub async fn remove_volumes(&self, pod: &Pod) -> io::Result<()> {
         let folder = pod_folder(&self.settings().root, uid(pod));
-        // These are mounts of parts of the volumes.
+        // These are bind mounts of the volumes or of their parts.
         mounts::remove_async(folder.join(SUB_PATHS)).await?;
         mounts::remove_async(folder.join(VOLUMES)).await
     }
