@@ -206,7 +206,7 @@ fn limit_buffers(
             unread.count(head);
         }
         let (table_bytes, reset_bytes) = (frames.table_bytes(), frames.reset_bytes() + unread.reset_bytes());
-        let body_bytes = unread.kept_bytes() + frames.decoded_trailer_bytes() + reset_bytes;
+        let body_bytes = unread.kept_bytes() + unread.queue_bytes() + frames.decoded_trailer_bytes() + reset_bytes;
         // The count includes discarded frames, but flow control limits the others.
         let all_bytes = table_bytes + body_bytes + unread.payload_bytes().min(WINDOW_BYTES as usize);
         let below_drain = shares.drain.resize(all_bytes, &drain);
@@ -382,5 +382,31 @@ mod tests {
         read(&cancelled_requests(0..1));
         read(&RESET.repeat(10_000));
         assert!(!drain.is_cancelled());
+    }
+
+    #[test]
+    fn the_queue_for_short_frames_counts_even_after_their_request() {
+        let short = [0, 0, 1, DATA, 0, 0, 0, 0, 1, b'x'].repeat(500);
+        // Full frames of another stream refill the budget of h2 for short ones.
+        let full = [vec![0, 0x40, 0, DATA, 0, 0, 0, 0, 3], vec![0; 0x4000]].concat().repeat(8);
+        let budgets = Budgets::new();
+        // Returns the connection, and true if it is closed.
+        let connect = |rounds: usize| {
+            let (unread, close) = (Unread::default(), CancellationToken::new());
+            let (reader, shares) = (unread.reader(), budgets.shares([192, 0, 2, 1].into()));
+            let mut read = limit_buffers(unread, shares, close.child_token(), close.clone());
+            read(&[0; PREFACE_BYTES]);
+            for _ in 0..rounds {
+                read(&short);
+                read(&full);
+            }
+            drop(reader);
+            read(&[]);
+            (read, close.is_cancelled())
+        };
+        assert!(connect(90).1);
+        // Each of these is below `KEPT_BYTES_MAX`; together they exceed the budget of their client.
+        let idle: Vec<_> = (0..300).map(|_| connect(8)).collect();
+        assert_eq!([idle[0].1, idle[299].1], [false, true]);
     }
 }

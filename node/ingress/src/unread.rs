@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// Usual size of an input buffer of h2.
 const BUFFER_BYTES: usize = 16 * 1024;
+/// Memory of a frame in the queue of h2, when that has just doubled its capacity.
+const QUEUED_FRAME_BYTES: usize = 512;
 
 /// The unread frames of one HTTP/2 connection. Clones share them.
 #[derive(Clone, Default)]
@@ -26,6 +28,8 @@ struct Counters {
     payload_bytes: usize,
     /// Other input that these frames may keep.
     kept_bytes: usize,
+    /// The highest value of `frames` so far.
+    frames_peak: usize,
     /// Stream of the latest DATA frame, and the length of its frames since the last one of another stream.
     stream: u32,
     run_bytes: usize,
@@ -48,6 +52,7 @@ impl Unread {
         }
         counters.run_bytes += bytes;
         counters.frames += 1;
+        counters.frames_peak = counters.frames_peak.max(counters.frames);
         counters.payload_bytes += head.payload_bytes;
         counters.kept_bytes += take(&mut counters.gap_bytes).min(BUFFER_BYTES);
     }
@@ -59,6 +64,11 @@ impl Unread {
     /// Memory that the unread frames may keep in addition to their payloads.
     pub(crate) fn kept_bytes(&self) -> usize {
         self.0.lock().kept_bytes
+    }
+
+    /// Memory of the queue in which h2 keeps unread frames. It never shrinks.
+    pub(crate) fn queue_bytes(&self) -> usize {
+        self.0.lock().frames_peak * QUEUED_FRAME_BYTES
     }
 
     /// Counts the resets in the output of the server.
