@@ -24,7 +24,7 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
     let headers = &mut request.headers;
     let host = request.uri.authority().cloned().or_else(|| headers.get(HOST)?.as_bytes().try_into().ok())?;
     // hyper would forward a CONNECT request without the path that it has matched, and log that path as a warning.
-    if request.method == Method::CONNECT || host.as_str().contains('@') || !is_plain_path(request.uri.path()) {
+    if request.method == Method::CONNECT || !is_plain_host(&host) || !is_plain_path(request.uri.path()) {
         return None;
     }
     // Other protocols, such as h2c, could carry requests for paths that the Ingress does not publish.
@@ -79,6 +79,14 @@ fn is_trusted(name: &HeaderName) -> bool {
     name.starts_with("x-forwarded-") || ["forwarded", "proxy", "x-real-ip"].contains(&name.as_str())
 }
 
+/// True for one host with an optional numeric port. [`Authority`] also accepts `a:80,b`, which backends read as a list of two hosts.
+fn is_plain_host(host: &Authority) -> bool {
+    let is_port =
+        |rest: &str| rest.strip_prefix(':').is_some_and(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
+    let rest = host.as_str().strip_prefix(host.host());
+    !host.as_str().contains(['@', ',']) && rest.is_some_and(|rest| rest.is_empty() || is_port(rest))
+}
+
 /// False if a backend could resolve the path to one outside the prefix that it has matched.
 fn is_plain_path(path: &str) -> bool {
     let decoded = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
@@ -106,5 +114,20 @@ mod tests {
         }
         remove_hop_by_hop(&mut headers);
         assert_eq!(headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["y"]);
+    }
+
+    #[test]
+    fn the_host_of_a_request_cannot_contain_a_second_one() {
+        let is_accepted = |host: &str| {
+            let request = http::Request::get("/").header(HOST, host).body(()).unwrap();
+            let peer = Peer { address: [192, 0, 2, 1].into(), is_tls: false, port: 80 };
+            prepare(&mut request.into_parts().0, peer, false).is_some()
+        };
+        for host in ["shop.test", "Shop_1.test.:80", "shop.test:", "[::1]", "[::1]:80"] {
+            assert!(is_accepted(host), "{host}");
+        }
+        for host in ["shop.test:80,evil.test", "shop.test:evil.test", "internal,x.test", "[::1]evil", "a@a", "a:1@a"] {
+            assert!(!is_accepted(host), "{host}");
+        }
     }
 }

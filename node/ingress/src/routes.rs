@@ -7,6 +7,7 @@ use percent_encoding::percent_decode_str;
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The class that needs no IngressClass, and the controller that other classes can name.
@@ -47,6 +48,22 @@ struct Host {
     default: Option<Target>,
 }
 
+impl Host {
+    /// The rule for the path as some backends read it: Tomcat removes `;x` from each segment, and Node.js reads `\` as `/`.
+    /// `None` if the path has no `;` or backslash, or no rule matches.
+    fn rule_for_lenient_backends(&self, path: &str) -> Option<&Path> {
+        const BACKSLASHES: [&str; 3] = ["\\", "%5c", "%5C"];
+        if !path.contains(';') && !BACKSLASHES.iter().any(|backslash| path.contains(backslash)) {
+            return None;
+        }
+        let names: Vec<&str> =
+            path.split('/').map(|part| part.split_once(';').map_or(part, |(name, _)| name)).collect();
+        let plain = BACKSLASHES.iter().fold(names.join("/"), |path, backslash| path.replace(backslash, "/"));
+        let plain = normalize(&plain);
+        self.paths.iter().find(|rule| !rule.is_literal() && is_match(&plain, &rule.normalized, rule.is_exact))
+    }
+}
+
 struct Path {
     /// A prefix has no final slash.
     path: String,
@@ -69,7 +86,7 @@ impl Path {
 }
 
 /// A port of a Service. The name is empty for a backend that is another kind of resource.
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub(crate) struct Target {
     pub(crate) service: Key,
     pub(crate) port: ServiceBackendPort,
@@ -101,7 +118,11 @@ impl Routes {
 
     /// Only the rules of the most specific host count, so that a rule for all hosts does not get requests for a known one.
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Target> {
+        if is_pull_from_localhost(host, path) {
+            return None;
+        }
         let host = for_host(&self.hosts, host)?;
+        let lenient = host.rule_for_lenient_backends(path);
         let normalized = normalize(path);
         // The rank of the best rule that matches only the normalized path.
         let mut misspelled: Option<(bool, usize)> = None;
@@ -111,13 +132,16 @@ impl Routes {
             }
             // The backend gets the original path and may not normalize it, so both forms must match.
             if is_match(path.as_bytes(), rule.path.as_bytes(), rule.is_exact) {
-                return Some(&rule.target);
+                let is_bypass = lenient.is_some_and(|other| other.rank() > rule.rank() && other.target != rule.target);
+                return (!is_bypass).then_some(&rule.target);
             }
             if !rule.is_literal() {
                 misspelled = Some(rule.rank());
             }
         }
-        host.default.as_ref().filter(|_| misspelled.is_none())
+        host.default
+            .as_ref()
+            .filter(|default| misspelled.is_none() && lenient.is_none_or(|other| other.target == **default))
     }
 
     fn add(&mut self, ingress: &Ingress) {
@@ -162,6 +186,15 @@ pub(crate) fn for_host<'a, T>(entries: &'a HashMap<String, T>, host: &str) -> Op
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let wildcard = || entries.get(&format!("*.{}", host.split_once('.')?.1));
     entries.get(&host).or_else(wildcard).or_else(|| entries.get(""))
+}
+
+/// True for a request for the manifest of an image such as `localhost/app`. containerd needs no valid certificate from such a registry,
+/// so an Ingress in any namespace could replace an imported image of that name.
+fn is_pull_from_localhost(host: &str, path: &str) -> bool {
+    let is_loopback = || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    path.starts_with("/v2/")
+        && path.contains("/manifests/")
+        && (host.eq_ignore_ascii_case("localhost") || is_loopback())
 }
 
 fn is_match(path: &[u8], rule: &[u8], is_exact: bool) -> bool {

@@ -69,6 +69,43 @@ fn another_spelling_of_a_path_does_not_bypass_its_rule() {
 }
 
 #[test]
+fn path_parameters_and_backslashes_do_not_bypass_a_rule() {
+    let rules = [
+        rule("a.test", "Prefix", "/", "app"),
+        rule("a.test", "Prefix", "/admin", "guard"),
+        rule("a.test", "Prefix", "/admin;old", "old"),
+        rule("a.test", "Prefix", "/shop", "app"),
+        rule("b.test", "Exact", "/admin", "guard"),
+    ];
+    let spec = json!({"rules": rules, "defaultBackend": {"service": {"name": "default"}}});
+    let routes = Routes::new(vec![from_value(json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap()]);
+    for (host, path, wanted) in [
+        ("a.test", "/admin;x/users", ""),
+        ("a.test", "/;x/%61dmin", ""),
+        ("a.test", r"/admin\users", ""),
+        ("a.test", "/admin%5cusers", ""),
+        ("a.test", "/admin;old/users", "old"),
+        ("a.test", "/admin/x;jsessionid=1", "guard"),
+        ("a.test", "/shop;jsessionid=1", "app"),
+        ("b.test", "/admin;x", ""),
+        ("b.test", "/other;x", "default"),
+    ] {
+        assert_eq!(routes.find(host, path).map_or("", |target| &target.service.name), wanted, "{host}{path}");
+    }
+}
+
+#[test]
+fn an_ingress_cannot_be_the_image_registry_localhost() {
+    let spec = json!({"defaultBackend": {"service": {"name": "tenant"}}});
+    let routes = Routes::new(vec![from_value(json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap()]);
+    for host in ["localhost", "LocalHost", "127.0.0.2", "[::1]"] {
+        assert!(routes.find(host, "/v2/team/app/manifests/1").is_none(), "{host}");
+        assert!(routes.find(host, "/v2/users").is_some(), "{host}");
+    }
+    assert!(routes.find("registry.test", "/v2/team/app/manifests/1").is_some());
+}
+
+#[test]
 fn a_rule_that_ends_with_a_dot_leaves_its_folder_to_other_rules() {
     let mut rules = vec![rule("a.test", "Prefix", "/", "app"), rule("a.test", "Prefix", "/admin", "guard")];
     for host in ["a.test", "b.test"] {
