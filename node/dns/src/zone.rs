@@ -72,7 +72,7 @@ impl Zone {
             ["dns-version"] => Some(vec![Record::Txt(SPECIFICATION_VERSION)]),
             ["ns", "dns"] => own(),
             ["svc" | "pod" | "dns"] | [_, "pod"] => Some(Vec::new()),
-            [namespace, "svc"] => (!self.informers.services.index().in_namespace(namespace).is_empty()).then(Vec::new),
+            [namespace, "svc"] => (self.informers.services.index().count_in(namespace) > 0).then(Vec::new),
             [address, _, "pod"] => undashed(address).map(|address| vec![Record::Address(address)]),
             [ref below @ .., service, namespace, "svc"] => match self.service(Key::new(namespace, service)) {
                 Some(service) => service.records(below, wants_ports, records_max),
