@@ -202,7 +202,14 @@ fn a_strict_budget_charges_a_unit_per_byte_unless_a_string_is_only_copied_or_com
         let program = Program::compile(expression, &[("text", Type::String)]).unwrap();
         program.eval(&[Val::Str(&"a".repeat(1001))], &budget).is_ok()
     };
-    for expression in ["isIP(text)", "isCIDR(text)", "isSemver(text)", "isQuantity(text)", "strings.quote(text)"] {
+    for expression in [
+        "isIP(text)",
+        "isCIDR(text)",
+        "isSemver(text)",
+        "isQuantity(text)",
+        "strings.quote(text)",
+        "'%s'.format([[text]])",
+    ] {
         assert!(is_affordable(expression, Budget::new(1000)), "{expression}");
         assert!(!is_affordable(expression, Budget::strict(1000)), "{expression}");
     }

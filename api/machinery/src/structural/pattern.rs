@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 /// Different patterns in one [`Patterns`]; further ones are invalid.
 const PATTERNS_MAX: usize = 500;
 /// Limit for the sum of [`GoRegex::charge`] over the different patterns of new schemas. Patterns beyond it are invalid.
-/// Repetitions do not add to the cost. The schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
+/// Apart from their repetitions, the schemas of Gateway API, Istio and the Prometheus operator each need less than 10,000.
+/// A repetition such as `a{1,253}` adds about 60.
 const COST_MAX: usize = 10_000_000;
 /// Limit for the cost of compiling the constant regular expressions in the rules of new schemas. Rules beyond it are invalid.
 /// By an estimate, each definition of Gateway API, Istio and the Prometheus operator needs less than 500,000.

@@ -6,7 +6,6 @@ mod syntax;
 use super::{Args, Table};
 use crate::cel::{EvalError, Outcome, Val, failed};
 use regex_automata::meta::{BuildError, Regex};
-use regex_automata::util::syntax::Config as Syntax;
 use shape::Shape;
 use std::borrow::Cow;
 use syntax::translate;
@@ -26,6 +25,8 @@ const FOLDED_CLASS_COST: usize = 20_000;
 const FOLDED_ASCII_CLASS_COST: usize = 100;
 /// Code points that are looked up for one unit of cost, to ignore case. All of Unicode takes about 9 ms.
 const FOLDED_CHARACTERS_PER_UNIT: usize = 8;
+/// States of a [`Shape`] that are compiled for one unit of cost.
+const STATES_PER_UNIT: usize = 4;
 /// Approximate number of ranges in a large class, and in the union of any number of them.
 const LARGE_CLASS_RANGES: usize = 750;
 const LARGE_UNION_RANGES: usize = 3000;
@@ -72,10 +73,7 @@ impl Compiled {
         let translation = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
         let limits = Regex::config().nfa_size_limit(Some(bytes_max)).hybrid_cache_capacity(CACHE_BYTES_MAX);
         // No limit applies to a prefilter, and that of a pattern of 120 bytes can take 48 MiB.
-        let built = Regex::builder()
-            .configure(limits.auto_prefilter(false))
-            .syntax(Syntax::new().octal(true))
-            .build(&translation.text);
+        let built = Regex::builder().configure(limits.auto_prefilter(false)).build(&translation.text);
         Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape: translation.shape })
     }
 
@@ -84,7 +82,7 @@ impl Compiled {
     pub(crate) fn charge(pattern: &str, left: &mut usize) -> Option<()> {
         *left = left.checked_sub(parsing_cost(pattern))?;
         // This cost is known only after a translation, for which the first charge has paid.
-        *left = left.checked_sub(folding_cost(pattern))?;
+        *left = left.checked_sub(expansion_cost(pattern))?;
         Some(())
     }
 
@@ -160,7 +158,7 @@ fn compile(pattern: &str, mut charge: impl FnMut(usize) -> Outcome<()>) -> Outco
     for bytes_max in COMPILED_BYTES_MAX {
         charge(parsing + bytes_max / COMPILED_UNIT_BYTES)?;
         // This cost is known only after a translation, for which the first charge has paid.
-        charge(folding_cost(pattern))?;
+        charge(expansion_cost(pattern))?;
         match Compiled::new(pattern, bytes_max) {
             Ok(compiled) => return Ok(compiled),
             Err(regex::Error::CompiledTooBig(_)) => {}
@@ -178,9 +176,11 @@ fn parsing_cost(pattern: &str) -> usize {
     pattern.len() * 10 + classes + unions_cost(pattern)
 }
 
-/// The cost of looking up the other cases of the code points in ranges.
-fn folding_cost(pattern: &str) -> usize {
-    translate(pattern).map_or(0, |translation| translation.folded_characters) / FOLDED_CHARACTERS_PER_UNIT
+/// The cost of looking up the other cases of the code points in ranges, and of compiling each copy in repetitions. The memory limit
+/// does not bound the latter, because equal alternatives share their states.
+fn expansion_cost(pattern: &str) -> usize {
+    let Ok(translation) = translate(pattern) else { return 0 };
+    translation.folded_characters / FOLDED_CHARACTERS_PER_UNIT + translation.shape.states / STATES_PER_UNIT
 }
 
 /// The cost of joining classes, as in `[\pL\d]` or `\pL|\d`. The crate `regex` sorts all ranges again for each class that it adds.
@@ -347,5 +347,23 @@ mod tests {
             kept
         };
         assert_eq!(["^a100", ".{1000}", r"(?i)\pL\pL\pL\pL\pL"].map(kept), [32, 2, 0]);
+    }
+
+    /// If the escape took the quoted digit, [`Shape`] would count two characters where the expression has one.
+    #[test]
+    fn an_octal_escape_ends_before_quoted_text() {
+        for pattern in [r"\14\Q\E1", r"\14\Q1\E", r"[\13-\15]\061"] {
+            let regex = compile(pattern, |_| Ok(())).unwrap().regex;
+            assert!(regex.is_match("\u{c}1") && !regex.is_match("a"), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn each_copy_of_equal_alternatives_is_charged() {
+        let is_kept = |copies: usize| {
+            let pattern = format!("^({}ab){{{copies}}}", "ab|".repeat(1300));
+            Allowance::small().compile(&pattern).unwrap().is_some()
+        };
+        assert_eq!([1, 1000].map(is_kept), [true, false]);
     }
 }

@@ -64,6 +64,9 @@ fn clause_text(verb: char, precision: usize, value: &Val<'_>, meter: &Meter) -> 
 /// The text for `%s`. Values within a list or map are written as in an expression.
 fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
     meter.units(1)?;
+    if is_nested && let Some(quoted) = content(value) {
+        meter.parse(quoted.len())?;
+    }
     let nested = |value: Val<'_>| -> Outcome<String> {
         let part = shown(&value, true, meter)?;
         // Each further level of nesting copies the text again.

@@ -9,7 +9,7 @@ pub(super) struct Shape {
     /// Lengths of a match.
     characters_min: usize,
     characters_max: usize,
-    states: usize,
+    pub(super) states: usize,
     /// States that can be active together if the match begins at one position.
     active: usize,
     /// True if it matches only at the beginning of the text.

@@ -1,6 +1,7 @@
 //! Translates regular expressions from the syntax of Go to that of the crate `regex`, in linear time.
 
 use super::shape::Shape;
+use std::fmt::Write;
 
 /// Copies of a part that a repetition, together with those around it, may stand for; Go's limit.
 const COPIES_MAX: usize = 1000;
@@ -266,6 +267,10 @@ fn atom<'t>(text: &'t str, out: &mut String) -> Parsed<&'t str> {
         Some('x') => rest = rest.get(2..).unwrap_or(rest),
         Some('0'..='7') => {
             rest = &rest[rest.bytes().take(2).take_while(|digit| (b'0'..=b'7').contains(digit)).count()..];
+            // With braces, so that the digits of a following `\Q1\E` do not become a part of it.
+            let code = u32::from_str_radix(&text[1..text.len() - rest.len()], 8).expect("up to three octal digits");
+            write!(out, r"\x{{{code:x}}}").expect("a string accepts all text");
+            return Ok(rest);
         }
         Some('u' | 'U') => return Err("invalid escape sequence"),
         _ => {}
