@@ -1,5 +1,6 @@
 //! The TLS handshake of a client. Its input counts as memory of the connection until the handshake ends.
 
+use crate::auth::user::MASTERS;
 use crate::http::usage::{Usage, WorkingBytes};
 use daemon::yielding::Yielding;
 use std::io::{self, IoSlice};
@@ -14,16 +15,33 @@ use tokio_rustls::server::TlsStream;
 /// Estimated copies that rustls keeps of each message: in its input buffer or parsed, and in the transcript.
 const INPUT_COPIES: usize = 2;
 
-pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Usage) -> io::Result<TlsStream<Socket>> {
+pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Arc<Usage>) -> io::Result<TlsStream<Socket>> {
     api_streams::configure(&tcp)?;
     let memory = WorkingBytes::new(Some(usage), 0);
-    tls.accept(Socket { tcp: Yielding::new(tcp), handshake_memory: Arc::downgrade(&memory) }).await
+    tls.accept(Socket {
+        tcp: Yielding::new(tcp),
+        handshake_memory: Arc::downgrade(&memory),
+        usage_until_authenticated: Some(Arc::clone(usage)),
+    })
+    .await
 }
 
-/// A TCP stream that counts its input during the handshake.
+/// A TCP stream that counts its input during the handshake, and removes the limit of unsent data for administrators.
 pub(super) struct Socket {
     tcp: Yielding<TcpStream>,
     handshake_memory: Weak<WorkingBytes>,
+    usage_until_authenticated: Option<Arc<Usage>>,
+}
+
+impl Socket {
+    /// Exempts `system:masters` from the limit of unsent data.
+    fn adapt_to_user(&mut self) -> io::Result<()> {
+        let usage = self.usage_until_authenticated.take_if(|usage| usage.user().is_some());
+        match usage.as_deref().and_then(Usage::user) {
+            Some(user) if user.in_group(MASTERS) => api_streams::remove_unsent_limit(self.tcp.get_ref()),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl AsyncRead for Socket {
@@ -40,6 +58,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.adapt_to_user()?;
         Pin::new(&mut self.tcp).poll_write(cx, buf)
     }
 
@@ -48,6 +67,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.adapt_to_user()?;
         Pin::new(&mut self.tcp).poll_write_vectored(cx, bufs)
     }
 
@@ -76,7 +96,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut socket = Socket { tcp: Yielding::new(tcp), handshake_memory: Weak::new() };
+        let mut socket =
+            Socket { tcp: Yielding::new(tcp), handshake_memory: Weak::new(), usage_until_authenticated: None };
         let (input, mut buffer) = (vec![0_u8; 8 << 20], [0_u8; 4096]);
         let receive = async {
             let mut unread_bytes = input.len();
@@ -93,5 +114,27 @@ mod tests {
         };
         let (sent, ()) = tokio::join!(client.write_all(&input), receive);
         sent.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_administrators_are_exempt_from_the_limit_of_unsent_data() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (group, stays_limited) in [("dev", true), (MASTERS, false)] {
+            let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            api_streams::configure(&tcp).unwrap();
+            let usage = Arc::new(Usage::default());
+            let mut socket = Socket {
+                tcp: Yielding::new(tcp),
+                handshake_memory: Weak::new(),
+                usage_until_authenticated: Some(Arc::clone(&usage)),
+            };
+            let mut is_limited = async || {
+                socket.write_all(b"x").await.unwrap();
+                socket2::SockRef::from(socket.tcp.get_ref()).tcp_notsent_lowat().unwrap() > 0
+            };
+            assert!(is_limited().await);
+            usage.set_user(&Arc::new(crate::auth::UserInfo::new("jane", [group])));
+            assert_eq!(is_limited().await, stays_limited);
+        }
     }
 }

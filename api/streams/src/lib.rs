@@ -20,7 +20,7 @@ pub mod spdy;
 pub mod tls;
 pub mod websocket;
 
-pub use relay::{Duplex, Io, Stall, configure, splice, splice_observed};
+pub use relay::{Duplex, Io, Stall, configure, remove_unsent_limit, splice, splice_observed};
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,7 @@
 //! Copies bytes between a client and a backend, and ends both connections without losing output.
 
 use parking_lot::Mutex;
+use socket2::SockRef;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -10,6 +11,9 @@ use tokio::time::Instant;
 
 /// Size of the buffer of each direction: one TLS record.
 pub(crate) const PIECE_BYTES: usize = 16 * 1024;
+/// Limit of unsent data per socket; writes wait above it. By default the kernel keeps megabytes, from a pool that all TCP connections of
+/// the machine share. Data in flight does not count.
+const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 /// Time for which a client may keep its connection after the end of the output.
 const LINGER: Duration = Duration::from_secs(5 * 60);
 /// A session ends if the backend accepts no input for this time (kubelet: `streamingConnectionIdleTimeout`).
@@ -34,13 +38,22 @@ impl Stall {
     }
 }
 
-/// Makes a socket send keystrokes without delay, and fail when its peer has disappeared.
+/// Makes a socket send keystrokes without delay, keep little unsent data, and fail when its peer has disappeared.
 ///
 /// # Errors
 /// The socket is closed.
 pub fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
+    SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     daemon::keepalive::enable(socket)
+}
+
+/// Restores the kernel's default for unsent data after [`configure`], for a trusted peer. Long responses then need fewer writes.
+///
+/// # Errors
+/// The socket is closed.
+pub fn remove_unsent_limit(socket: &TcpStream) -> io::Result<()> {
+    SockRef::from(socket).set_tcp_notsent_lowat(0)
 }
 
 /// Copies bytes in both directions until the client closes its connection, or has got all output of the backend.

@@ -248,3 +248,16 @@ async fn the_kernel_ends_an_idle_connection_to_a_lost_machine_within_three_minut
     let total = sockopt::tcp_keepidle(&socket).unwrap() + probing;
     assert!(total.as_secs() <= 180, "{total:?}");
 }
+
+#[tokio::test]
+async fn the_kernel_keeps_little_for_a_peer_that_does_not_read() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = tokio::net::TcpSocket::new_v4().unwrap();
+    client.set_recv_buffer_size(64 * 1024).unwrap();
+    let _client = client.connect(listener.local_addr().unwrap()).await.unwrap();
+    let (stream, _) = listener.accept().await.unwrap();
+    crate::configure(&stream).unwrap();
+    stream.writable().await.unwrap();
+    let bytes: usize = std::iter::from_fn(|| stream.try_write(&[0; 16 * 1024]).ok()).sum();
+    assert!((1..512 * 1024).contains(&bytes), "{bytes}");
+}
