@@ -32,6 +32,7 @@ use futures::future::{BoxFuture, join_all};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;
+use view::View;
 
 pub(crate) use feed::Dynamic;
 pub(crate) use request::{Operation, Request};
@@ -131,12 +132,20 @@ impl Request<'_> {
                 outcome = outcome.and(validating_policy::run(self, policy, object).await);
             }
             outcome?;
-            let mut calls = Vec::new();
+            // The webhooks of one version share its view, because a conversion copies both objects.
+            let (mut views, mut selected) = (Vec::<View<'_>>::new(), Vec::new());
             for (index, hook) in self.config.validating_webhooks.iter().enumerate() {
-                if let Some(view) = hook.select(self, object).await? {
-                    calls.push(hook.validate(view, index));
+                let Some(kind) = hook.select(self, object).await? else { continue };
+                let at = views.iter().position(|view| std::ptr::eq(view.kind, kind)).unwrap_or(views.len());
+                if at == views.len() {
+                    views.push(View::new(self, kind, object).await?);
+                }
+                if hook.matches_conditions(&views[at]).await? {
+                    selected.push((hook, at, index));
                 }
             }
+            let calls: Vec<_> =
+                selected.into_iter().map(|(hook, at, index)| hook.validate(&views[at], index)).collect();
             join_all(calls).await.into_iter().try_for_each(|(outcome, _memory)| outcome)
         }
         .boxed()
@@ -148,8 +157,12 @@ impl Request<'_> {
         }
         for (index, hook) in self.config.mutating_webhooks.iter().enumerate() {
             if rounds.is_due(&hook.id)
-                && let Some(view) = hook.select(self, object).await?
+                && let Some(kind) = hook.select(self, object).await?
             {
+                let view = View::new(self, kind, object).await?;
+                if !hook.matches_conditions(&view).await? {
+                    continue;
+                }
                 let changed = hook.mutate(view, (rounds.is_second.into(), index)).await?;
                 rounds.record(&hook.id, hook.reinvokes, object, changed);
             }

@@ -7,6 +7,7 @@ use super::request::{Request, configures_webhooks};
 use super::response::{Failure, Response};
 use super::view::View;
 use crate::admission::webhook_users::Users;
+use crate::registry::Kind;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::memory::Reserved;
 use crate::{fairness, metrics, outbound};
@@ -95,26 +96,29 @@ impl Webhook {
         }
     }
 
-    /// The objects to send; `None` if the webhook does not apply.
+    /// The kind in the version that the webhook gets; `None` if its rules or selectors do not match.
+    /// Callers must also check [`Self::matches_conditions`].
     pub(super) async fn select<'a>(
         &self,
         request: &'a Request<'a>,
-        object: &'a Value,
-    ) -> Result<Option<View<'a>>, Status> {
+        object: &Value,
+    ) -> Result<Option<&'a Kind>, Status> {
         if configures_webhooks(request.kind) {
             return Ok(None);
         }
-        let Some(kind) = self.matcher.select(request, object).await? else { return Ok(None) };
-        let view = View::new(request, kind, object).await?;
-        match self.scope.matches(&view, &Value::Null).await? {
-            Err(error) if !self.ignores_failure => Err(request.forbidden(object, &error)),
-            matches => Ok((matches == Ok(true)).then_some(view)),
+        self.matcher.select(request, object).await
+    }
+
+    pub(super) async fn matches_conditions(&self, view: &View<'_>) -> Result<bool, Status> {
+        match self.scope.matches(view, &Value::Null).await? {
+            Err(error) if !self.ignores_failure => Err(view.request.forbidden(view.original, &error)),
+            matches => Ok(matches == Ok(true)),
         }
     }
 
     /// An error comes with a reservation of its memory, because it waits for the other validating webhooks.
-    pub(super) async fn validate(&self, view: View<'_>, index: usize) -> (Result<(), Status>, Option<Reserved>) {
-        let Err(status) = self.call(&view, (0, index)).await else { return (Ok(()), None) };
+    pub(super) async fn validate(&self, view: &View<'_>, index: usize) -> (Result<(), Status>, Option<Reserved>) {
+        let Err(status) = self.call(view, (0, index)).await else { return (Ok(()), None) };
         let causes_bytes = status.details.as_ref().map_or(0, |details| size_of_val(details.causes.as_slice()));
         let request = view.request;
         match request.registry.memory().reserve(request.cx.user.owner(), status.to_json().len() + causes_bytes) {

@@ -316,3 +316,18 @@ async fn a_closing_watch_waits_for_the_conversion_of_its_initial_events() {
     events.expect("ADDED", "a").await;
     assert_eq!(events.next().await, None);
 }
+
+#[tokio::test]
+async fn validating_webhooks_share_one_converted_copy_per_version() {
+    use crate::handlers::tests::webhooks::{backend, hook};
+    let (converter, backend) = (testing::Server::start(convert).await, backend().await);
+    let server = Server::with_converted_hats(&converter).await;
+    let hooks = [("a", "v2"), ("b", "v1"), ("c", "v2"), ("d", "v2")].map(|(name, version)| {
+        let mut hook = hook(&backend, name, "hats");
+        hook["rules"][0]["apiVersions"] = json!([version]);
+        hook
+    });
+    server.hooks("validating", &hooks).await;
+    server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
+    assert_eq!((converter.take().len(), backend.take().len()), (1, 4));
+}
