@@ -4,7 +4,7 @@ use super::frame_size::{FRAME_BYTES, FrameSize};
 use super::list_body::{ItemForm, items_bytes_max, kept_bytes};
 use crate::http::body::Kept;
 use crate::http::segments::{SEGMENT_BYTES, SegmentKey, Segmented};
-use crate::http::{Body, BoxError};
+use crate::http::{Body, BoxError, respond};
 use crate::registry::Kind;
 use api_machinery::list;
 use api_machinery::schema::protobuf;
@@ -48,7 +48,7 @@ impl List {
             head.reserve(bytes);
             items.iter().enumerate().for_each(|(at, item)| format.write_item(at == 0, item, &mut head));
             format.write_tail(&mut head);
-            return Body::full(head);
+            return Body::full(respond::compact(head));
         }
         let size = FrameSize::for_list(bytes);
         let occupied_bytes = size.bytes() + items.capacity() * size_of::<Arc<Stored>>();

@@ -85,11 +85,11 @@ impl Call<'_> {
         }
         if self.is_pretty() {
             let body = pretty::indent_if_short(&json)
-                .map_or_else(|| self.indented_in_turns(json.freeze(), pretty::WHOLE_BYTES_MAX), Body::full);
+                .map_or_else(|| self.indented_in_turns(respond::compact(json), pretty::WHOLE_BYTES_MAX), Body::full);
             return Ok(respond::with_body(code, body));
         }
         json.put_u8(b'\n');
-        Ok(respond::json(code, json.freeze()))
+        Ok(respond::json(code, respond::compact(json)))
     }
 
     fn indented_in_turns(&self, json: Bytes, bytes_min: usize) -> Body {
@@ -110,7 +110,7 @@ impl Call<'_> {
         if is_short || encoding == Encoding::Protobuf || (encoding == Encoding::Json && !pretty) {
             return self.json_as(code, output, json);
         }
-        let (json_bytes, json) = (json.len(), json.freeze());
+        let (json_bytes, json) = (json.len(), respond::compact(json));
         let bytes_min = json_bytes / JSON_PER_TEXT_MAX;
         let body = if encoding == Encoding::Yaml {
             let pieces = codec::YamlList::new(json, items).map_err(Status::internal_error)?;

@@ -6,13 +6,15 @@ use ::http::header::{
 };
 use ::http::{HeaderMap, Response, StatusCode};
 use api_machinery::status::Status;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The media type that Go's `http.Error` sends.
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 /// Number of headers of most responses, after the filters and hyper have added theirs.
 const USUAL_HEADERS: usize = 7;
+/// Capacity beyond twice its length that the buffer of a response may keep.
+const SPARE_BYTES_MAX: usize = 1024;
 
 /// A response with a [`Status`], its code, and `Retry-After` if the status has a delay.
 pub fn status(status: &Status) -> Response<Body> {
@@ -42,6 +44,16 @@ pub fn with_body(code: StatusCode, body: Body) -> Response<Body> {
 /// A response with bytes of any media type.
 pub fn with_type(code: StatusCode, media_type: HeaderValue, bytes: Bytes) -> Response<Body> {
     typed(code, media_type, Body::full(bytes))
+}
+
+/// The content of a buffer, copied if most of the capacity is unused, as after a conversion to a shorter version. Limits count only
+/// the length of a response.
+pub(crate) fn compact(buffer: BytesMut) -> Bytes {
+    if buffer.capacity() > 2 * buffer.len() + SPARE_BYTES_MAX {
+        Bytes::copy_from_slice(&buffer)
+    } else {
+        buffer.freeze()
+    }
 }
 
 fn typed(code: StatusCode, media_type: HeaderValue, body: Body) -> Response<Body> {

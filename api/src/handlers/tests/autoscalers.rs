@@ -170,3 +170,16 @@ async fn a_write_of_v1_does_not_own_unchanged_current_replicas() {
     config["status"] = json!({"currentReplicas": 2});
     server.apply(&format!("{V2}/web/status"), "fieldManager=one", &config).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_response_that_shrinks_by_its_conversion_keeps_no_large_buffer() {
+    let server = Server::start().await;
+    let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 1}}});
+    server.post(V2, &autoscaler("v2", json!({"metrics": vec![cpu; 500]}))).await.expect(201);
+    for path in [format!("{V1}/web"), V1.to_owned()] {
+        let (response, _) = server.open(::http::Method::GET, &path, &[], bytes::Bytes::new()).await;
+        let bytes = response.into_body().whole().unwrap();
+        let capacity = bytes.try_into_mut().unwrap().capacity();
+        assert!(capacity < 8192, "{path}: {capacity}");
+    }
+}
