@@ -137,13 +137,16 @@ async fn an_extension_gets_the_audit_id_of_the_request() {
     let admin = &mut server.admin().await;
     register(admin, "v1.g.io", port).await;
     add_service(admin, "v1.g.io").await;
-    // HTTP/2 has no header `Connection`.
-    let mut admin =
-        crate::client::Dial { http2: false, ..server.dial(Some(&server.admin)) }.connect(server.address).await;
     let too_long = "a".repeat(65);
-    for headers in [&[][..], &[("audit-id", "own")], &[("audit-id", too_long.as_str())], &[("connection", "audit-id")]]
-    {
-        let got = admin.ask(Method::GET, "/apis/g.io/v1/things", headers, Vec::new()).await;
+    for (http2, header) in [
+        (true, None),
+        (true, Some(("audit-id", "own"))),
+        (true, Some(("audit-id", too_long.as_str()))),
+        (false, Some(("audit-id", "own"))),
+        (false, Some(("connection", "audit-id"))),
+    ] {
+        let mut admin = crate::client::Dial { http2, ..server.dial(Some(&server.admin)) }.connect(server.address).await;
+        let got = admin.ask(Method::GET, "/apis/g.io/v1/things", header.as_slice(), Vec::new()).await;
         let seen: Vec<&str> = got.text.lines().filter_map(|line| line.strip_prefix("audit-id: ")).collect();
         assert_eq!(seen, [got.headers["audit-id"].to_str().unwrap()]);
     }
