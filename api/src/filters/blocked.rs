@@ -16,13 +16,14 @@ use api_machinery::gvk::GroupResource;
 use api_machinery::selector::FieldSelector;
 use api_machinery::status::Status;
 use api_storage::{Predicate, ReadRevision, ResourceStore, StorageError, WatchOptions};
-use parking_lot::RwLock;
+use futures::task::AtomicWaker;
+use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -41,12 +42,26 @@ pub struct Blocked {
 /// A long-running or upgraded request, which ends when it is blocked.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    blocked: Arc<Blocked>,
-    /// One for each user that is not exempt.
-    targets: Box<[Target]>,
+    state: Arc<PermitState>,
     /// The number of changes when the request was last compared with the rules.
     checked: usize,
 }
+
+/// The part of a [`Permit`] that its connection can see.
+#[derive(Debug)]
+struct PermitState {
+    blocked: Arc<Blocked>,
+    /// One for each user that is not exempt.
+    targets: Box<[Target]>,
+    waker: AtomicWaker,
+    /// True if the request was blocked at the latest [`Permits::wake_blocked`].
+    was_blocked: AtomicBool,
+}
+
+/// The permits of one connection. A request compares itself with the rules only when it is polled, which never happens while it is idle
+/// or its client does not read.
+#[derive(Debug, Default)]
+pub(crate) struct Permits(Mutex<Vec<Weak<PermitState>>>);
 
 impl Blocked {
     /// # Errors
@@ -75,7 +90,12 @@ impl Blocked {
         let is_stream = info.is_long_running() || api_streams::headers::upgrade(headers).is_some();
         let affected = users.iter().copied().filter(|user| is_stream && !is_exempt(info, user));
         let targets: Box<[Target]> = affected.map(|user| target(info, user, headers)).collect();
-        (!targets.is_empty()).then(|| Permit { blocked: Arc::clone(self), targets, checked })
+        if targets.is_empty() {
+            return None;
+        }
+        let state =
+            PermitState { blocked: Arc::clone(self), targets, waker: AtomicWaker::new(), was_blocked: false.into() };
+        Some(Permit { state: Arc::new(state), checked })
     }
 
     /// The name of the rule that blocks a request.
@@ -152,11 +172,46 @@ impl Blocked {
 }
 
 impl Permit {
-    /// True if a rule now blocks the request.
-    pub(crate) fn is_revoked(&mut self) -> bool {
-        let changes = self.blocked.changes.load(Ordering::Relaxed);
+    /// True if a rule now blocks the request. Otherwise [`Permits::wake_blocked`] wakes the task if that changes.
+    pub(crate) fn is_revoked(&mut self, task: &Context<'_>) -> bool {
+        self.state.waker.register(task.waker());
+        let changes = self.state.blocked.changes.load(Ordering::Relaxed);
         let has_changed = std::mem::replace(&mut self.checked, changes) != changes;
-        has_changed && self.targets.iter().any(|target| self.blocked.find(target).is_some())
+        has_changed && self.state.is_blocked()
+    }
+
+    /// Memory of the resource names, user names and user agents. The client chooses their lengths.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let texts = self.state.targets.iter().flat_map(|one| one.resources.iter().chain([&one.user, &one.user_agent]));
+        texts.map(String::capacity).sum()
+    }
+}
+
+impl PermitState {
+    fn is_blocked(&self) -> bool {
+        self.targets.iter().any(|target| self.blocked.find(target).is_some())
+    }
+}
+
+impl Permits {
+    pub(crate) fn add(&self, permit: &Permit) {
+        let mut all = self.0.lock();
+        all.retain(|state| state.strong_count() > 0);
+        all.push(Arc::downgrade(&permit.state));
+    }
+
+    /// Wakes the blocked requests, so that they end. Returns the number of those that the previous call has already woken.
+    pub(crate) fn wake_blocked(&self) -> usize {
+        let mut overdue = 0;
+        for state in self.0.lock().iter().filter_map(Weak::upgrade) {
+            let is_blocked = state.is_blocked();
+            let was_blocked = state.was_blocked.swap(is_blocked, Ordering::Relaxed);
+            if is_blocked {
+                state.waker.wake();
+                overdue += usize::from(was_blocked);
+            }
+        }
+        overdue
     }
 }
 
@@ -168,7 +223,7 @@ pub(crate) async fn unless_revoked(
     mut response: Pin<&mut impl Future<Output = Response<Body>>>,
 ) -> Response<Body> {
     std::future::poll_fn(|task| {
-        if permit.take_if(|permit| info.is_long_running() && permit.is_revoked()).is_none() {
+        if permit.take_if(|permit| info.is_long_running() && permit.is_revoked(task)).is_none() {
             return response.as_mut().poll(task);
         }
         let resource = GroupResource { group: info.group(), resource: info.resource() };
@@ -214,6 +269,10 @@ mod tests {
     use serde_json::json;
     use store_client::MemoryStore;
 
+    fn task() -> Context<'static> {
+        Context::from_waker(std::task::Waker::noop())
+    }
+
     // proves: AD-15
     #[test]
     fn blocked_requests_get_403_but_never_those_of_masters() {
@@ -222,7 +281,7 @@ mod tests {
         let (jane, headers) = (UserInfo::new("jane", ["dev"]), HeaderMap::new());
         let (pods, watch) = (info("/api/v1/pods"), info("/api/v1/watch/pods"));
         let mut running = blocked.permit(&watch, &[&jane], &headers).expect("it is long-running");
-        assert!(blocked.check(&pods, &jane, &headers).is_ok() && !running.is_revoked());
+        assert!(blocked.check(&pods, &jane, &headers).is_ok() && !running.is_revoked(&task()));
         let block = |rule: &str| blocked.set(vec![Block::parse("bot", rule).expect("a valid rule")]);
         block("user=jane,resource=pods");
         let error = blocked.check(&pods, &jane, &headers).expect_err("blocked");
@@ -231,7 +290,7 @@ mod tests {
             "pods is forbidden: an administrator has blocked such requests with the rule \"bot\" in the ConfigMap \
              kube-system/blocked-requests"
         );
-        assert!(running.is_revoked());
+        assert!(running.is_revoked(&task()));
         assert!(blocked.check(&info("/api/v1/nodes"), &jane, &headers).is_ok());
         block("verb=*");
         assert!(blocked.check(&info("/metrics"), &jane, &headers).is_err());
@@ -249,9 +308,9 @@ mod tests {
         assert!(blocked.permit(&info, &[&jane], &HeaderMap::new()).is_none());
         let headers = api_streams::headers::upgrading(::http::HeaderValue::from_static("websocket"));
         let mut running = blocked.permit(&info, &[&jane], &headers).expect("it has no time limit");
-        assert!(!running.is_revoked());
+        assert!(!running.is_revoked(&task()));
         blocked.set(vec![Block::parse("jane", "user=jane").expect("a valid rule")]);
-        assert!(running.is_revoked());
+        assert!(running.is_revoked(&task()));
     }
 
     #[test]
@@ -277,5 +336,16 @@ mod tests {
         let blocked = Blocked::default();
         blocked.load(&registry).await.unwrap();
         assert_eq!(blocked.count.load(Ordering::Relaxed), 1);
+    }
+
+    #[test]
+    fn only_streams_keep_their_permit_and_count_its_memory() {
+        let (blocked, jane) = (Arc::new(Blocked::default()), UserInfo::new("jane", ["dev"]));
+        let path = format!("/api/v1/watch/pods/a/{}", "x".repeat(8_000));
+        let info = RequestInfo::from_parts(&Method::GET, &path, "").unwrap();
+        let permit = || blocked.permit(&info, &[&jane], &HeaderMap::new());
+        let _rejection = Body::full("no").permitted(permit());
+        assert_eq!(Arc::strong_count(&blocked), 1);
+        assert!(Body::boxed(Body::empty()).permitted(permit()).occupied_bytes() >= 16_000);
     }
 }

@@ -132,9 +132,12 @@ impl Body {
         self
     }
 
-    /// Ends the response when an administrator blocks the request.
+    /// Ends a stream when an administrator blocks the request.
     pub(crate) fn permitted(mut self, permit: Option<Permit>) -> Self {
-        self.permit = permit.map(Box::new);
+        if let Some(permit) = permit.filter(|_| !self.is_whole()) {
+            self.stream_bytes += permit.memory_bytes();
+            self.permit = Some(Box::new(permit));
+        }
         self
     }
 
@@ -188,7 +191,7 @@ impl http_body::Body for Body {
             delivery.proceed();
             ready!(delivery.poll_ready(cx));
         }
-        if this.permit.as_mut().is_some_and(|permit| permit.is_revoked()) {
+        if this.permit.as_mut().is_some_and(|permit| permit.is_revoked(cx)) {
             this.kind = Kind::Empty;
         }
         let frame = match &mut this.kind {

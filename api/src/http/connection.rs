@@ -297,12 +297,15 @@ enum Verdict {
     End(&'static str),
 }
 
+/// Checks the limits of a connection and wakes its blocked requests. Call it once per [`CHECK_SECONDS`].
 fn verdict(usage: &Usage) -> Verdict {
     let exceeds = |time: Option<Duration>, seconds| time.is_some_and(|time| time >= Duration::from_secs(seconds));
     if !usage.has_asked() && exceeds(Some(usage.age()), FIRST_REQUEST_SECONDS) {
         Verdict::End("the client sent no request")
     } else if exceeds(usage.unread(), RESPONSE_SECONDS) {
         Verdict::End("the client reads a response too slowly")
+    } else if usage.permits.wake_blocked() > 0 {
+        Verdict::End("a request that an administrator has blocked did not end")
     } else if exceeds(usage.blocked(), BLOCKED_SECONDS) {
         Verdict::End("the client has stopped reading")
     } else if exceeds(usage.idle(), IDLE_SECONDS + FINISH_SECONDS) {

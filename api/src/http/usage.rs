@@ -3,6 +3,7 @@
 //! [`connections`](super::connections) and [`connection`](super::connection) enforce their limits by these numbers.
 
 use crate::auth::UserInfo;
+use crate::filters::blocked::Permits;
 use crate::http::body::Kept;
 use ::http::HeaderMap;
 use api_storage::OwnerQueues;
@@ -61,6 +62,7 @@ pub(crate) struct Usage {
     user_waker: AtomicWaker,
     has_asked: AtomicBool,
     running: AtomicUsize,
+    pub(crate) permits: Permits,
     idle_since: Mutex<Instant>,
     unread: Mutex<Unread>,
     /// Bytes of responses and request bodies in memory.
@@ -116,6 +118,7 @@ impl Default for Usage {
             user_waker: AtomicWaker::new(),
             has_asked: AtomicBool::default(),
             running: AtomicUsize::default(),
+            permits: Permits::default(),
             idle_since: Mutex::new(now),
             unread: Mutex::default(),
             held_bytes: AtomicUsize::default(),

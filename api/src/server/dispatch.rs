@@ -278,6 +278,9 @@ impl App {
             metrics::request(info, Labels::default(), status.http_code(), None);
             return handlers::reject(info.query(), request.headers(), &status);
         }
+        if let (Some(permit), Some(connection)) = (&permit, &cx.connection) {
+            connection.permits.add(permit);
+        }
         let labels = self.labels(&cx);
         let pending = metrics::Pending::new(&cx, labels, started);
         let response =

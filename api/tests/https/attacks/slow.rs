@@ -209,3 +209,25 @@ async fn an_idle_connection_whose_responses_have_been_read_stays_open() {
         assert_eq!(connection.get("/version").await.code, 200, "HTTP/2: {http2}");
     }
 }
+
+#[tokio::test]
+async fn a_block_ends_an_idle_watch_and_the_connection_of_an_unread_one() {
+    let server = server().await;
+    server.grant("jane", &["watch"], "namespaces", &[]).await;
+    let jane = server.ca.client("jane", "dev");
+    let watch = async |window_bytes, query: &str| {
+        let mut sender = connect(&server, Some(&jane), window_bytes).await;
+        let request = request(Method::GET, &format!("/api/v1/namespaces?watch=1{query}"), whole(""));
+        let response = sender.send_request(request).await.unwrap();
+        assert_eq!(response.status(), 200);
+        (sender, response.into_body())
+    };
+    let (mut reading, idle) = watch(65_535, "&fieldSelector=metadata.name=none").await;
+    let (mut stalled, unread) = watch(0, "").await;
+    let rule = json!({"metadata": {"name": "blocked-requests"}, "data": {"jane": "user=jane"}});
+    assert_eq!(server.admin().await.post("/api/v1/namespaces/kube-system/configmaps", rule).await.code, 201);
+    let ends = tokio::time::timeout(Duration::from_secs(120), join_all([idle.collect(), unread.collect()]));
+    assert!(ends.await.expect("both watches end")[0].is_ok());
+    assert_eq!(reading.send_request(request(Method::GET, "/version", whole(""))).await.unwrap().status(), 200);
+    assert!(stalled.send_request(request(Method::GET, "/version", whole(""))).await.is_err());
+}
