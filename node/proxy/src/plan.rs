@@ -89,7 +89,9 @@ impl Planner<'_> {
         let is_local = |policy: &Option<String>| policy.as_deref() == Some("Local");
         let in_family = |ip: &IpAddr| Family::of(*ip) == family;
         let node_ips: Vec<_> = self.options.node_addresses.iter().copied().filter(in_family).collect();
-        let balancers: Vec<_> = self.balancers().filter(|(ip, _)| in_family(ip)).collect();
+        // Any node can report a loopback address as its own, and containerd trusts a registry there.
+        let is_foreign_loopback = |ip: &IpAddr| ip.to_canonical().is_loopback() && !node_ips.contains(ip);
+        let balancers: Vec<_> = self.balancers().filter(|(ip, _)| in_family(ip) && !is_foreign_loopback(ip)).collect();
         let external_ips: Vec<_> = addresses(spec.external_ips.iter().flatten()).filter(in_family).collect();
         let sources = self.sources(family);
         let size = |slice: &Arc<EndpointSlice>| {

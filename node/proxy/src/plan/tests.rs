@@ -148,3 +148,15 @@ fn the_port_of_the_tunnels_is_no_endpoint() {
         assert_eq!(plan.routes.values().flat_map(Route::all_backends).count(), backends, "{protocol} {port}");
     }
 }
+
+#[test]
+fn a_load_balancer_gets_a_loopback_address_only_on_the_node_that_has_it() {
+    let spec = json!({"type": "LoadBalancer", "clusterIPs": ["10.96.0.5"], "ports": [{"port": 80}]});
+    let service =
+        from_value(json!({"spec": spec, "status": {"loadBalancer": {"ingress": [{"ip": "127.0.0.1"}]}}})).unwrap();
+    for (own, is_served) in [("127.0.0.1", true), ("127.0.0.2", false), ("192.0.2.1", false)] {
+        let options = Options { node_addresses: vec![own.parse().unwrap()], ..Options::default() };
+        let routes = plan(&service, &[], &options, None).routes;
+        assert_eq!(routes.keys().any(|frontend| frontend.address.ip().is_loopback()), is_served, "{own}");
+    }
+}

@@ -82,11 +82,11 @@ fn one_namespace_cannot_take_all_sockets() {
 fn load_balancers_on_a_loopback_address_count_as_sockets_of_their_namespace() {
     let Some(lab) = Lab::new("loopback-listeners") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
-    let ports: Vec<_> = (1..=5000).map(|port| json!({"port": port})).collect();
     // The cluster IP needs no socket.
     for (number, namespace, served) in [(1, "a", 10_000), (2, "a", 5000), (3, "b", 10_000)] {
+        let ports: Vec<_> = (1..=5000).map(|port| json!({"port": number * 5000 + port})).collect();
         let spec = json!({"type": "LoadBalancer", "clusterIPs": [format!("10.96.1.{number}")], "ports": ports});
-        let status = json!({"loadBalancer": {"ingress": [{"ip": format!("127.0.0.{number}")}]}});
+        let status = json!({"loadBalancer": {"ingress": [{"ip": "127.0.0.1"}]}});
         let service = json!({"spec": spec, "status": status});
         assert_eq!(node.changed_routes(namespace, &format!("web-{number}"), service), served, "{number}");
     }
