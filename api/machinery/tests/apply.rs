@@ -5,6 +5,7 @@ use api_machinery::schema::Schema;
 use api_machinery::value;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 const MANAGERS: [&str; 3] = ["one", "two", "three"];
 
@@ -92,6 +93,19 @@ fn has_lost_collection(before: &Value, after: &Value) -> bool {
     }
 }
 
+/// All paths in `managedFields`, such as `one/Apply/f:metadata/f:labels`.
+fn owned_fields(object: &Value) -> BTreeSet<String> {
+    let owner = |entry| ["manager", "operation"].map(|key| value::str_or_empty(entry, &[key])).join("/");
+    let entries = value::items_at(object, &["metadata", "managedFields"]);
+    let mut pending: Vec<_> = entries.iter().map(|entry| (owner(entry), &entry["fieldsV1"])).collect();
+    let mut paths = BTreeSet::new();
+    while let Some((path, fields)) = pending.pop() {
+        pending.extend(fields.as_object().into_iter().flatten().map(|(name, below)| (format!("{path}/{name}"), below)));
+        paths.insert(path);
+    }
+    paths
+}
+
 /// The owners after each step are those of kube-apiserver 1.34.
 #[test]
 fn an_empty_map_that_is_not_stored_is_added_by_each_apply() {
@@ -143,8 +157,12 @@ proptest! {
             prop_assert!(contains(&object, &config), "{object} lacks fields of {config}");
             let mut expected = object.clone();
             let mut again = applied(Some(&object), manager, &config);
-            // See the two tests of empty maps and lists above: only the owners may change, and only once.
+            // See the two tests of empty maps and lists above: other managers may lose fields, and only once.
             if live.as_ref().is_some_and(|live| has_lost_collection(live, &object)) {
+                let (before, after) = (owned_fields(&object), owned_fields(&again));
+                let own_prefix = format!("{manager}/Apply/");
+                prop_assert!(after.is_subset(&before), "{again}\n{object}");
+                prop_assert!(before.difference(&after).all(|lost| !lost.starts_with(&own_prefix)), "{again}\n{object}");
                 expected["metadata"]["managedFields"] = again["metadata"]["managedFields"].clone();
                 again = applied(Some(&again), manager, &config);
             }

@@ -142,7 +142,9 @@ async fn an_extension_gets_the_audit_id_of_the_request() {
         (true, None),
         (true, Some(("audit-id", "own"))),
         (true, Some(("audit-id", too_long.as_str()))),
+        (false, None),
         (false, Some(("audit-id", "own"))),
+        (false, Some(("audit-id", too_long.as_str()))),
         (false, Some(("connection", "audit-id"))),
     ] {
         let mut admin = crate::client::Dial { http2, ..server.dial(Some(&server.admin)) }.connect(server.address).await;

@@ -110,6 +110,7 @@ impl Webhook {
     }
 
     pub(super) async fn matches_conditions(&self, view: &View<'_>) -> Result<bool, Status> {
+        view.request.cx.deadline.check()?;
         match self.scope.matches(view, &Value::Null).await? {
             Err(error) if !self.ignores_failure => Err(view.request.forbidden(view.original, &error)),
             matches => Ok(matches == Ok(true)),
