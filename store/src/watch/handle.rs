@@ -390,4 +390,23 @@ mod tests {
         assert!(futures::poll!(watch.next()).is_pending());
         assert!(matches!(watch.next().await, Some(WatchEvent::Events { .. })));
     }
+
+    #[tokio::test]
+    async fn a_watch_of_a_client_skips_recent_history_in_turns() {
+        let directory = tempfile::tempdir().unwrap();
+        let commit_seconds = crate::metrics::Metrics::new().commit_seconds().clone();
+        let state = Arc::new(State::open(directory.path(), Duration::from_secs(600), commit_seconds).unwrap());
+        let request = |prev_kv| WatchCreateRequest { key: "k".into(), prev_kv, ..Default::default() };
+        let [mut of_cache, mut of_client] =
+            [false, true].map(|prev_kv| open(&state, &request(prev_kv), || false).skip(11));
+        // No step is empty. The selectors of a client can discard these events.
+        for index in 1..=1100 {
+            let put = PutRequest { key: if index % 100 == 0 { "k" } else { "other" }.into(), ..Default::default() };
+            let command = Command { time_unix_ms: 0, operation: Operation::Put(put) };
+            state.hub().announce(state.apply(LogId::new_term_index(1, index), &[command]).unwrap().changes);
+        }
+        assert!(futures::poll!(of_cache.next()).is_ready());
+        assert!(futures::poll!(of_client.next()).is_pending());
+        assert!(matches!(of_client.next().await, Some(WatchEvent::Events { .. })));
+    }
 }

@@ -22,6 +22,8 @@ const HISTORY_REVISIONS_MAX: usize = 65_536;
 const DIRECTORY_DEPTH_MAX: usize = 16;
 /// Concurrent reads of older history per queue; further ones wait. Any user of an API server can open thousands of such watches.
 const OLDER_READS_MAX: usize = 8;
+/// Watchers that pass [`Hub::wait_to_scan`] at a time.
+const SCAN_TURNS_MAX: usize = 2;
 /// Steps without a matching change, by all watchers of a group, after which its task yields.
 const EMPTY_STEPS_MAX: usize = 8;
 
@@ -30,6 +32,7 @@ const EMPTY_STEPS_MAX: usize = 8;
 pub(crate) struct Hub {
     inner: Mutex<Inner>,
     older_reads: [Queue<OLDER_READS_MAX>; 2],
+    scan_turns: Queue<SCAN_TURNS_MAX>,
 }
 
 #[derive(Default)]
@@ -109,7 +112,15 @@ pub(super) enum NextChanges {
 impl Hub {
     /// A hub for a store that stands at `revision`.
     pub(crate) fn new(revision: i64) -> Self {
-        Self { inner: Mutex::new(Inner { announced: revision, ..Default::default() }), older_reads: Default::default() }
+        let inner = Mutex::new(Inner { announced: revision, ..Default::default() });
+        Self { inner, older_reads: Default::default(), scan_turns: Queue::default() }
+    }
+
+    /// Waits for a turn among the watchers that skip much of the recent history. If they only yielded, thousands of them could stay
+    /// ahead of all requests in the queue of the runtime.
+    pub(super) async fn wait_to_scan(&self) {
+        // Fails only while the runtime shuts down.
+        let _ = self.scan_turns.run(|| ()).await;
     }
 
     /// The queue for reads of history from the backend. Watch caches request no previous values, so they do not wait behind the

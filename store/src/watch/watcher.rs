@@ -15,6 +15,9 @@ use crate::state::State;
 
 /// Revisions of recent history that one step reads. After each step, the other watchers of the group take their turn.
 const STEP_REVISIONS_MAX: usize = 512;
+/// Revisions without a matching change after which a watcher with previous values waits for a turn.
+/// Watch caches request no previous values, so they never wait.
+const SKIPPED_REVISIONS_MAX: usize = 512;
 /// Rows of older history that one step reads from the backend.
 const STEP_ROWS_MAX: usize = 4_096;
 /// The same limit for their size, including the rows of other keys. A step occupies a thread, and cannot be cancelled.
@@ -37,6 +40,8 @@ pub(crate) struct Watcher {
     next: i64,
     /// True if the last step reached the end of the history: then only pending revisions matter.
     at_end: bool,
+    /// Recent revisions without a matching change since the last turn, or since the end of the history.
+    skipped: usize,
     filters: Filters,
     with_previous: bool,
     canceled: bool,
@@ -108,6 +113,7 @@ impl Watcher {
             subscription,
             next,
             at_end: false,
+            skipped: 0,
             filters: Filters::new(&request.filters),
             with_previous: request.prev_kv,
             canceled: false,
@@ -139,6 +145,10 @@ impl Watcher {
         if self.canceled {
             return Ok(Step::AtEnd);
         }
+        if self.with_previous && !self.at_end && self.skipped >= SKIPPED_REVISIONS_MAX {
+            self.hub().wait_to_scan().await;
+            self.skipped = 0;
+        }
         if self.state.is_suspended() {
             self.state.wait_intact().await;
         }
@@ -147,7 +157,7 @@ impl Watcher {
                 0 => return Ok(Step::AtEnd),
                 pending => self.next = self.next.max(pending),
             }
-            self.at_end = false;
+            (self.at_end, self.skipped) = (false, 0);
         }
         match self.hub().next_changes(&self.subscription, self.next, STEP_REVISIONS_MAX, STEP_BYTES_MAX) {
             NextChanges::AtEnd { announced } => {
@@ -156,7 +166,9 @@ impl Watcher {
                 Ok(Step::AtEnd)
             }
             NextChanges::Recent { changes, next } => {
+                let count = changes.len();
                 let mut selected: Vec<_> = changes.into_iter().filter_map(|changes| self.select(changes)).collect();
+                self.skipped += count - selected.len();
                 self.next = if self.with_previous { load_previous(&self.state, &mut selected, next)? } else { next };
                 // Not left to the next step: on a busy store, there can be a new revision whenever the watcher has its turn.
                 self.at_end = self.hub().reach_end(&self.subscription, self.next);
