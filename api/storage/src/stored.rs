@@ -271,13 +271,16 @@ impl Stored {
     }
 
     /// Keeps this version of the object with other content, such as that in another API version. Nothing is written to the store.
+    /// If the key already has a view, returns that one, so that concurrent requests do not each keep a copy.
     pub fn add_view(&self, key: u64, value: &Value, fields: &Fields) -> Result<Arc<Self>, StorageError> {
         let envelope = envelope::encode(value, fields, store_types::version::OLDEST)?;
         let mut view = self.at_revision(self.resource_version);
         let new = Arc::get_mut(&mut view).expect("the copy is not shared yet");
         (new.layout, new.envelope) = (Layout::parse(&envelope)?, envelope);
         let mut views = self.views.lock();
-        views.retain(|(own, _)| *own != key);
+        if let Some((_, first)) = views.iter().find(|(own, _)| *own == key) {
+            return Ok(Arc::clone(first));
+        }
         if views.len() == VIEWS_MAX {
             views.remove(0);
         }

@@ -120,3 +120,10 @@ fn a_selector_does_not_scan_a_value_of_another_length() {
         assert_eq!(crate::Predicate::fields(selector).matches(&object), matches, "{text}");
     }
 }
+
+#[test]
+fn concurrent_conversions_share_the_first_view() {
+    let object = stored(&pod(), 1);
+    let [first, second] = [(); 2].map(|()| object.add_view(1, &pod(), &Fields::new()).unwrap());
+    assert!(std::sync::Arc::ptr_eq(&first, &second));
+}

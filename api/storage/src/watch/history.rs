@@ -64,8 +64,9 @@ pub(crate) struct History {
     handle: WatchHandle,
     /// True if progress can be requested.
     marks: bool,
-    /// True if events since the last [`Self::end_turn`] came from the recent history that the store keeps for all watches.
-    is_shared: bool,
+    /// Memory that was read ahead with the latest event from the recent history, which the store keeps for all watches.
+    /// [`Self::end_turn`] resets it.
+    shared_bytes: usize,
     /// The [`cost_bytes`] of the events since the last [`Self::end_turn`].
     turn_bytes: usize,
     /// A response with a costly event, and the task that waits for its turn. A watch that is not polled would block the queue.
@@ -91,7 +92,7 @@ impl History {
     ) -> store_client::Result<Self> {
         let handle = store.watch(watch_request(range, revision.saturating_add(1), true)).await?;
         let marks = progress.is_trusted_for_new_watch(store).await?;
-        let history = Self { handle, marks, is_shared: false, turn_bytes: 0, waiting: None };
+        let history = Self { handle, marks, shared_bytes: 0, turn_bytes: 0, waiting: None };
         // The progress mark arrives after the history and shows that the watch has caught up.
         history.request_progress();
         Ok(history)
@@ -117,7 +118,7 @@ impl History {
     /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch.
     pub(crate) fn end_turn(&mut self) -> usize {
         self.turn_bytes = 0;
-        if std::mem::take(&mut self.is_shared) { 0 } else { self.handle.buffered_bytes() }
+        self.handle.buffered_bytes().saturating_sub(std::mem::take(&mut self.shared_bytes))
     }
 
     /// Appends the next items. `delivered` is the revision up to which the watch has delivered its events.
@@ -140,7 +141,9 @@ impl History {
             }
             Some(WatchEvent::Canceled { .. }) => Step::Broken,
             Some(WatchEvent::Events { events, .. }) => {
-                self.is_shared |= Arc::strong_count(&events) > 1;
+                if Arc::strong_count(&events) > 1 {
+                    self.shared_bytes = self.handle.buffered_bytes();
+                }
                 let now = Instant::now();
                 let mut last = delivered;
                 let reader = source.hub.encryption.reader(&source.resource);
@@ -220,7 +223,7 @@ mod tests {
     use super::*;
     use crate::watch::State;
     use crate::{ContinueKey, Resource, Storage, WatchOptions};
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use store_client::MemoryStore;
 
     #[tokio::test(start_paused = true)]
@@ -241,5 +244,23 @@ mod tests {
             assert_eq!(watch.unshared_bytes(), expected);
             assert!(watch.next_turn.take().is_some());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shared_event_does_not_hide_what_is_read_ahead_later() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let pods = storage.resource(Resource::new("", "v1", "pods", "Pod", true).uncached());
+        let mut watch = pods.watch(WatchOptions::default()).await.unwrap();
+        assert!(tokio::time::timeout(Duration::from_secs(1), watch.next()).await.is_err());
+        let response = || WatchEvent::Events { revision: 1, events: Vec::<Event>::new().into() };
+        let (shared, buffered_bytes) = (response(), Arc::<AtomicUsize>::default());
+        let reported = Arc::clone(&buffered_bytes);
+        let own = futures::stream::repeat_with(response).inspect(move |_| reported.store(1000, Ordering::Relaxed));
+        let responses = futures::stream::iter([shared.clone()]).chain(own);
+        let State::History(history) = &mut watch.state else { panic!("the resource has no cache") };
+        history.handle = WatchHandle::new(responses, || {}).reporting(buffered_bytes);
+        assert!(watch.next().now_or_never().is_none());
+        assert_eq!(watch.unshared_bytes(), 1000);
+        drop(shared);
     }
 }
