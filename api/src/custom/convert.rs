@@ -11,6 +11,7 @@ use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Object, Registry};
 use api_machinery::codec::NESTING_DEPTH_MAX;
+use api_machinery::field::{Error, Path};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
 use api_storage::{ListPage, Stored};
@@ -30,6 +31,8 @@ const BATCH_DECODED_BYTES: usize = 4 * 1024 * 1024;
 const TURN_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Nesting of a stored object. It can still be decoded as a part of a ConversionReview.
 const DEPTH_MAX: usize = NESTING_DEPTH_MAX - 3;
+/// Nesting of a top-level field if the kind has a conversion webhook, which can move fields to deeper levels.
+const DEPTH_WITH_WEBHOOK_MAX: usize = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Caller {
@@ -46,6 +49,8 @@ struct Batch<'a> {
     memory: Vec<Reserved>,
     bytes: usize,
     decoded_bytes: usize,
+    /// The part of `decoded_bytes` for objects that are too small to be counted in `memory`.
+    uncounted_bytes: usize,
 }
 
 impl Custom {
@@ -107,6 +112,19 @@ impl Custom {
         }
         others.iter_mut().for_each(|object| object["apiVersion"] = api_version.into());
         Ok(others)
+    }
+
+    /// Returns an error if `new` exceeds [`DEPTH_WITH_WEBHOOK_MAX`] and is deeper than `old`. One object whose conversion cannot be
+    /// decoded would fail the lists of all namespaces.
+    pub(crate) fn validate_depth(&self, new: &Value, old: Option<&Value>) -> Option<Error> {
+        self.resource.webhook.as_ref()?;
+        // Conversions do not move the metadata.
+        let (name, _) = new.as_object()?.iter().filter(|(name, _)| *name != "metadata").find(|(name, field)| {
+            let depth = value::depth(field);
+            depth > DEPTH_WITH_WEBHOOK_MAX && old.is_none_or(|old| depth > value::depth(&old[name.as_str()]))
+        })?;
+        let detail = format!("can have at most {DEPTH_WITH_WEBHOOK_MAX} levels in a kind with a conversion webhook");
+        Some(Error::forbidden(&Path::root(name.clone()), detail))
     }
 
     /// True if objects are stored in this version.
@@ -203,6 +221,9 @@ impl Registry {
             let is_full = batch.bytes >= BATCH_BYTES || batch.decoded_bytes >= BATCH_DECODED_BYTES;
             if is_full || at + 1 == count && !batch.items.is_empty() {
                 let waiting_user = (caller == Caller::Request).then_some(user);
+                // Without a webhook, the batch does not wait.
+                let waiting_bytes = if custom.resource.webhook.is_some() { batch.uncounted_bytes } else { 0 };
+                let _memory = self.memory().reserve(user.owner(), waiting_bytes)?;
                 self.show_batch(waiting_user, kind, custom, std::mem::take(&mut batch)).await?;
                 tokio::task::yield_now().await;
             }
@@ -227,6 +248,9 @@ impl Registry {
         version.with_structure(|structure| structure.set_defaults(&mut object));
         batch.bytes += stored.json_bytes_max();
         batch.decoded_bytes += decoded_bytes;
+        if !reserved.is_counted() {
+            batch.uncounted_bytes += decoded_bytes;
+        }
         batch.items.push(stored);
         batch.objects.push(object);
         batch.memory.push(reserved);

@@ -172,6 +172,7 @@ impl Registry {
             self.validated(cx, kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await?,
         );
         errors.extend(typed_size::validate(kind, object, None));
+        errors.extend(kind.custom().and_then(|custom| custom.validate_depth(object, None)));
         if !errors.is_empty() {
             return Err(kind.invalid(meta::name(object), &errors));
         }

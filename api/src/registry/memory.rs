@@ -107,7 +107,7 @@ impl Registry {
 
 impl Reserved {
     /// False for a small object.
-    pub(super) fn is_counted(&self) -> bool {
+    pub(crate) fn is_counted(&self) -> bool {
         self.counted.is_some()
     }
 }

@@ -280,6 +280,7 @@ impl Registry {
         }
         if part != Part::Exact {
             errors.extend(typed_size::validate(kind, new, Some(old)));
+            errors.extend(kind.custom().and_then(|custom| custom.validate_depth(new, Some(old))));
         }
         if let Some(request) = cx.request {
             errors.warnings().iter().for_each(|warning| request.warn(warning.to_string()));

@@ -331,3 +331,36 @@ async fn validating_webhooks_share_one_converted_copy_per_version() {
     server.post(HATS, &hat("a", json!({"color": "red"}))).await.expect(201);
     assert_eq!((converter.take().len(), backend.take().len()), (1, 4));
 }
+
+#[tokio::test]
+async fn an_object_that_a_webhook_nests_deeper_does_not_break_lists() {
+    let webhook = testing::Server::start(|path, review| {
+        let mut response = convert(path, review);
+        for object in response["response"]["convertedObjects"].as_array_mut().unwrap() {
+            object["spec"]["open"] = json!({"moved": object["spec"]["open"].take()});
+        }
+        response
+    })
+    .await;
+    let server = Server::with_converted_hats(&webhook).await;
+    let spec = |levels| json!({"open": {"deep": (0..levels).fold(json!(0), |inner, _| json!([inner]))}});
+    server.post(HATS, &hat("a", spec(90))).await.expect(201);
+    let created = server.post(HATS, &hat("b", spec(114))).await;
+    let patched = server.patch(&format!("{HATS}/a"), "merge-patch", &json!({"spec": spec(114)})).await;
+    server.get(HATS_V2).await.expect(200);
+    assert_eq!([created.code, patched.code], [422; 2]);
+}
+
+#[tokio::test]
+async fn a_batch_of_small_objects_counts_as_memory() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    for number in 0..40 {
+        let spec = json!({"open": {"maps": vec![json!({"a": 1}); 120]}});
+        server.post(HATS, &hat(&format!("h{number}"), spec)).await.expect(201);
+    }
+    let all = server.handlers.registry().memory().reserve(server.user.owner(), 128 << 20).unwrap();
+    assert_eq!(server.get(HATS_V2).await.code, 429);
+    drop(all);
+    server.get(HATS_V2).await.expect(200);
+}
