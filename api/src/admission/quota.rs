@@ -77,14 +77,14 @@ impl Drop for Charges {
 }
 
 impl Quotas {
-    /// Waits until no other request changes the quotas of a namespace.
-    async fn turn(&self, namespace: &str) -> Result<OwnedMutexGuard<Newest>, Status> {
+    /// Waits until no other request of this queue changes quotas. A namespace has one queue for Events and one for other objects.
+    async fn turn(&self, queue: &str) -> Result<OwnedMutexGuard<Newest>, Status> {
         let turns = {
             let mut namespaces = self.0.lock();
-            if namespaces.len() >= NAMESPACES_MAX && !namespaces.contains_key(namespace) {
+            if namespaces.len() >= NAMESPACES_MAX && !namespaces.contains_key(queue) {
                 namespaces.retain(|_, turns| Arc::strong_count(turns) > 1);
             }
-            Arc::clone(namespaces.entry(namespace.to_owned()).or_default())
+            Arc::clone(namespaces.entry(queue.to_owned()).or_default())
         };
         let waited = tokio::time::timeout(WAIT_MAX, turns.lock_owned()).await;
         waited.map_err(|_| Status::internal_error("resource quota evaluation timed out"))
@@ -103,13 +103,13 @@ pub(crate) async fn charge(
     old: Option<&Value>,
 ) -> Result<Charges, Status> {
     let request = Request { resource: kind.resource(), subresource: cx.subresource, new, old, now: cx.now };
-    // Events have never been counted.
-    if !kind.info.namespaced || !kind.info.stored || kind.key() == ("", "events") || !request.can_use_more() {
+    if !kind.info.namespaced || !kind.info.stored || !request.can_use_more() {
         return Ok(Charges::default());
     }
     let cached = super::stored_in(registry, "resourcequotas", cx.namespace).await?;
     let coverage = Coverage::needed(&registry.plugins().quota.limited_resources, &request);
-    let applies = !cached.is_empty() || !coverage.is_empty();
+    let is_event = kind.key() == ("", "events");
+    let applies = cached.iter().any(|quota| !is_event || may_count_events(quota)) || !coverage.is_empty();
     let Some(quotas) = registry.kinds().stored("", "resourcequotas").filter(|_| applies) else {
         return Ok(Charges::default());
     };
@@ -122,7 +122,9 @@ pub(crate) async fn charge(
     if is_free {
         return Ok(Charges::default());
     }
-    let mut turn = registry.quotas().turn(cx.namespace).await?;
+    // Events have their own queue, so that a new pod does not wait for the Events of earlier ones.
+    let queue = if is_event { &format!("{}/events", cx.namespace) } else { cx.namespace };
+    let mut turn = registry.quotas().turn(queue).await?;
     let mut current = turn.update(super::stored_in(registry, "resourcequotas", cx.namespace).await?);
     let mut charged = evaluate(registry, cx, quotas, &current, &request, &coverage).await?;
     // A quota can have been raised or deleted, or its usage lowered, since the cache was updated.
@@ -137,6 +139,11 @@ pub(crate) async fn charge(
         return Ok(Charges::default());
     }
     Ok(Charges { changes, turn: Some(turn) })
+}
+
+/// Avoids decoding the quotas for each Event.
+fn may_count_events(quota: &Stored) -> bool {
+    memchr::memmem::find(&quota.stored_json(), b"count/events").is_some()
 }
 
 impl Newest {

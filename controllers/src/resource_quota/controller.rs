@@ -43,8 +43,8 @@ const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 const DEFINITION_DELAY: Duration = Duration::from_secs(3);
 /// Page size of lists of objects that are counted by their content.
 const PAGE_OBJECTS: u32 = 500;
-/// Events have never been counted.
-const IGNORED: [(&str, &str); 2] = [("", "events"), ("events.k8s.io", "events")];
+/// Another name of the core group's Events, which are counted as `count/events`.
+const IGNORED: (&str, &str) = ("events.k8s.io", "events");
 
 pub fn start(context: &Context) {
     let client = (context.client_for)(NAME);
@@ -172,7 +172,10 @@ impl Controller {
     /// The part of a quota that the objects of one kind use.
     async fn usage(self: &Arc<Self>, quota: &ResourceQuota, kind: &Kind) -> Result<Amounts, Error> {
         let (resource, now) = (group_resource(kind), Timestamp::now());
-        self.watch(kind);
+        // An informer would keep the Events of all namespaces. Expired ones are released after `RESYNC_PERIOD` instead.
+        if (resource.group, resource.resource) != ("", "events") {
+            self.watch(kind);
+        }
         let namespace = quota.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &kind.resource);
         let collection = kube::core::Request::new(api.resource_url());
@@ -212,7 +215,7 @@ impl Controller {
                 kind.is_preferred
                     && kind.namespaced
                     && kind.supports("list")
-                    && !IGNORED.contains(&(&kind.resource.group, &kind.resource.plural))
+                    && (kind.resource.group.as_str(), kind.resource.plural.as_str()) != IGNORED
             });
             *kinds = Kinds { all, discovered: Some(Instant::now()) };
         }

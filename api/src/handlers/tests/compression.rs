@@ -71,9 +71,12 @@ async fn api_versions_of_the_same_objects_share_no_segments() {
     let (server, compressor) = (Server::start().await, Arc::default());
     let paths = ["/api/v1/namespaces/default/events", "/apis/events.k8s.io/v1/namespaces/default/events"];
     start_cache(&server, paths[0]).await;
-    let event =
-        json!({"metadata": {"name": "e"}, "involvedObject": {"namespace": "default"}, "message": "x".repeat(300_000)});
-    server.post(paths[0], &event).await.expect(201);
+    // One object must fill a segment. The API rejects such a large Event, so it is stored directly.
+    let event = json!({"kind": "Event", "apiVersion": "v1", "metadata": {"name": "e", "namespace": "default", "uid": "e"},
+        "involvedObject": {"namespace": "default"}, "message": "x".repeat(300_000)});
+    let kind = server.handlers.registry().kinds().find("", "v1", "events").unwrap();
+    let new = api_storage::NewObject { value: &event, fields: kind.strategy.fields(&event) };
+    kind.store().unwrap().create(Some("default"), "e", new, None).await.unwrap();
     for path in paths {
         assert_eq!(check(&server, &compressor, path).await, MEDIA_TYPES.len());
         assert_eq!(check(&server, &compressor, path).await, 0);

@@ -259,3 +259,39 @@ async fn a_limited_scope_applies_regardless_of_the_resource_of_its_entry() {
     let server = server_limiting(json!({"resource": "persistentvolumeclaims", "matchScopes": scopes})).await;
     server.post(PODS, &pod("p")).await.expect(403);
 }
+
+#[tokio::test]
+async fn a_quota_limits_the_events_of_both_groups() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let server = Server::start().await;
+    create_quota(&server, "q", json!({"count/events": "1"})).await;
+    let event = json!({"metadata": {"generateName": "e"}, "involvedObject": {"namespace": "default"}});
+    server.post(EVENTS, &event).await.expect(201);
+    server.post(EVENTS, &event).await.expect(403);
+    let event = json!({"metadata": {"name": "e"}, "eventTime": "2026-01-01T00:00:00.000000Z", "type": "Normal",
+        "reportingController": "a", "reportingInstance": "a", "action": "a", "reason": "a"});
+    server.post("/apis/events.k8s.io/v1/namespaces/default/events", &event).await.expect(403);
+}
+
+#[tokio::test]
+async fn the_size_of_an_event_is_limited() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let (server, long) = (Server::start().await, "x".repeat(40_000));
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}, "reason": long});
+    let owner = json!({"manager": "m", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:metadata": {"f:labels": {format!("f:{long}"): {}}}}});
+    let additions = [json!({"annotations": {"a": long}}), json!({"managedFields": [owner]})];
+    for metadata in &additions {
+        let mut large = event.clone();
+        large["metadata"] = metadata.clone();
+        large["metadata"]["name"] = json!("a");
+        let (code, _, message) = server.post(EVENTS, &large).await.rejection();
+        assert!(code == 422 && message.contains("64 KiB"), "{code}: {message}");
+    }
+    server.post(EVENTS, &event).await.expect(201);
+    for collection in [EVENTS, "/apis/events.k8s.io/v1/namespaces/default/events"] {
+        let patch = json!({"metadata": additions[0]});
+        let (code, _, message) = server.patch(&format!("{collection}/a"), "merge-patch", &patch).await.rejection();
+        assert!(code == 422 && message.contains("64 KiB"), "{code}: {message}");
+    }
+}

@@ -3,6 +3,7 @@
 use crate::registry::strategy::{ALL_VERBS, Column, KindInfo, NameRule, SelectableFields, Strategy};
 use crate::resources::value::{child, default_absent, has, int, name, namespace, text};
 use crate::resources::{cells, check};
+use api_machinery::codec;
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::Value;
@@ -14,6 +15,8 @@ const TTL_SECONDS: u64 = 3600;
 const WORD_BYTES_MAX: usize = 128;
 /// Longest message of an event with `eventTime`.
 const NOTE_BYTES_MAX: usize = 1024;
+/// Longest JSON of an event, so that a quota for their number also limits their size. kube-apiserver has only the limit of its store.
+const JSON_BYTES_MAX: usize = 64 * 1024;
 
 static INFO: KindInfo = KindInfo {
     group: "",
@@ -54,7 +57,12 @@ impl Strategy for Event {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        validate(object, "reportingComponent")
+        let mut errors = validate(object, "reportingComponent");
+        if codec::encode(object).len() > JSON_BYTES_MAX {
+            let detail = format!("an event can have at most {} KiB of JSON", JSON_BYTES_MAX / 1024);
+            errors.push(Error::forbidden(&Path::root(""), detail));
+        }
+        errors
     }
 
     fn field_labels(&self) -> &'static [&'static str] {
