@@ -11,6 +11,7 @@ mod default_class;
 mod default_tolerations;
 pub mod dynamic;
 mod event_rate_limit;
+mod kubernetes_service;
 mod limit_ranger;
 mod machine_volumes;
 mod namespace_lifecycle;
@@ -186,6 +187,9 @@ pub async fn update(
             }
             optional::mutate_pod(registry, new, Some(old));
         }
+        ("", "pods", Part::Status) if cx.subresource == Some("ephemeralcontainers") => {
+            optional::mutate_ephemeral(registry, new, old);
+        }
         ("", "pods", Part::Status)
             if cx.subresource == Some("resize")
                 && meta::deletion_timestamp(old).is_none()
@@ -276,6 +280,7 @@ pub async fn check(
     let warnings =
         if has(Plugin::PodSecurity) { pod_security::check(registry, kind, cx, new, old).await? } else { Vec::new() };
     optional::check(registry, kind, cx, new, old).await?;
+    kubernetes_service::check(registry, kind, cx, meta::name(new)).await?;
     match (kind.key(), old, cx.subresource) {
         (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
             storage::check_resize(registry, kind, new, old).await?
@@ -298,8 +303,9 @@ pub async fn check(
 ///
 /// # Errors
 /// The error of the first plugin that rejects the deletion.
-pub fn delete(kind: &Kind, name: &str) -> Result<(), Status> {
+pub async fn delete(registry: &Registry, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<(), Status> {
     namespace_lifecycle::delete(kind, name)?;
+    kubernetes_service::check(registry, kind, cx, name).await?;
     priority::delete_class(kind, name)
 }
 

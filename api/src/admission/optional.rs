@@ -23,6 +23,13 @@ pub(super) fn mutate_pod(registry: &Registry, pod: &mut Value, old: Option<&Valu
     }
 }
 
+/// Changes a pod in a write to `ephemeralcontainers`. kube-apiserver does not apply AlwaysPullImages to that subresource.
+pub(super) fn mutate_ephemeral(registry: &Registry, pod: &mut Value, old: &Value) {
+    if registry.plugins().has(Plugin::AlwaysPullImages) {
+        always_pull_ephemeral(pod, old);
+    }
+}
+
 pub(super) async fn check(
     registry: &Registry,
     kind: &Kind,
@@ -33,9 +40,7 @@ pub(super) async fn check(
     let plugins = registry.plugins();
     let forbidden = |why: &str| Err(Status::forbidden(kind.resource(), meta::name(new), why));
     match kind.key() {
-        ("", "pods")
-            if plugins.has(Plugin::AlwaysPullImages) && has_new_image(new, old) && always_pull(&mut new.clone()) =>
-        {
+        ("", "pods") if plugins.has(Plugin::AlwaysPullImages) && avoids_pull(cx, new, old) => {
             return forbidden("the pull policy of all images must be \"Always\"");
         }
         ("", "pods") if plugins.has(Plugin::LimitPodHardAntiAffinityTopology) && old.is_none() => {
@@ -68,6 +73,13 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     CONTAINERS.into_iter().flat_map(move |list| items_at(pod, &["spec", list]))
 }
 
+fn avoids_pull(cx: &Cx<'_>, new: &Value, old: Option<&Value>) -> bool {
+    match (cx.subresource, old) {
+        (Some("ephemeralcontainers"), Some(old)) => always_pull_ephemeral(&mut new.clone(), old),
+        _ => has_new_image(new, old) && always_pull(&mut new.clone()),
+    }
+}
+
 fn has_new_image(new: &Value, old: Option<&Value>) -> bool {
     let images = |pod| containers(pod).map(|container| str_or_empty(container, &["image"])).collect::<BTreeSet<_>>();
     old.is_none_or(|old| !images(new).is_subset(&images(old)))
@@ -90,6 +102,18 @@ fn always_pull(pod: &mut Value) -> bool {
     }
     let volumes = items_mut(pod, &["spec", "volumes"]).iter_mut();
     volumes.filter_map(|volume| value::get_mut(volume, &["image"])).for_each(|image| set(image, "pullPolicy"));
+    is_changed
+}
+
+/// As [`always_pull`], for the added ephemeral containers. The other containers are immutable.
+fn always_pull_ephemeral(pod: &mut Value, old: &Value) -> bool {
+    const LIST: [&str; 2] = ["spec", "ephemeralContainers"];
+    let known: BTreeSet<&str> = items_at(old, &LIST).iter().map(|one| str_or_empty(one, &["name"])).collect();
+    let mut is_changed = false;
+    for added in items_mut(pod, &LIST).iter_mut().filter(|one| !known.contains(str_or_empty(one, &["name"]))) {
+        is_changed |= added["imagePullPolicy"] != "Always";
+        value::set(added, &["imagePullPolicy"], "Always");
+    }
     is_changed
 }
 

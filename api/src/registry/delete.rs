@@ -49,7 +49,7 @@ impl Registry {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
-        admission::delete(kind, name)?;
+        admission::delete(self, kind, cx, name).await?;
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         let mut can_mark = true;

@@ -327,3 +327,23 @@ async fn a_binding_is_not_invalid_if_the_store_fails_to_read_its_policy() {
         server.post(&path, &binding).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn writes_of_the_kubernetes_service_need_the_permission_for_its_endpoints() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    let (mut server, path) = (Server::start().await, format!("{SERVICES}/kubernetes"));
+    let rule = |resource: &str| json!({"verbs": ["*"], "apiGroups": [""], "resources": [resource]});
+    let label = json!({"metadata": {"labels": {"service.kubernetes.io/service-proxy-name": "x"}}});
+    let alias = json!({"metadata": {"name": "kubernetes"}, "spec": {"type": "ExternalName", "externalName": "a.test"}});
+    act_with(&mut server, rule("services"));
+    server.patch(&path, "merge-patch", &label).await.expect(403);
+    server.delete(&path).await.expect(403);
+    server.delete(SERVICES).await.expect(403);
+    server.patch(&format!("{path}/status"), "merge-patch", &json!({})).await.expect(200);
+    act_with(&mut server, rule("endpoints"));
+    server.patch(&path, "merge-patch", &label).await.expect(200);
+    server.delete(&path).await.expect(200);
+    act_with(&mut server, rule("services"));
+    server.post(SERVICES, &alias).await.expect(403);
+    server.post("/api/v1/namespaces/kube-public/services", &alias).await.expect(201);
+}

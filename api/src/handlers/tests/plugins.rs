@@ -246,3 +246,18 @@ fn a_repeated_key_in_an_admission_configuration_is_rejected() {
         assert_eq!(Plugins::new(&[], &[], Some(file.path())).is_ok(), count == 1);
     }
 }
+
+#[tokio::test]
+async fn ephemeral_containers_always_pull_their_images() {
+    let server = server_with("AlwaysPullImages", "", json!([])).await;
+    let created = server.post(PODS, &pod("a")).await.expect(201);
+    let path = format!("{PODS}/a/ephemeralcontainers");
+    for (name, image) in [("same", &created["spec"]["containers"][0]["image"]), ("other", &json!("other:1"))] {
+        let patch =
+            json!({"spec": {"ephemeralContainers": [{"name": name, "image": image, "imagePullPolicy": "Never"}]}});
+        let stored = server.patch(&path, "strategic-merge-patch", &patch).await.expect(200);
+        for container in stored["spec"]["ephemeralContainers"].as_array().unwrap() {
+            assert_eq!(container["imagePullPolicy"], "Always");
+        }
+    }
+}
