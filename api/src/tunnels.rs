@@ -128,7 +128,7 @@ impl Agent {
         // Input would otherwise count as an incomplete request of the machine, and the memory limit would close the tunnels of all users.
         let mut tunnel: Io = Box::new(InspectReader::new(tunnel, move |input| usage.consumed(input.len())));
         let spare = Arc::clone(&self.spares);
-        let (target, caller, turn) = loop {
+        let (target, mut caller, turn) = loop {
             tokio::select! {
                 biased;
                 // The agent sends nothing by itself, so this is the end of the connection.
@@ -143,7 +143,11 @@ impl Agent {
         *self.used_at.lock() = Some(Instant::now());
         drop((spare, turn));
         write_line(&mut tunnel, &target).await?;
-        let error = read_line(&mut tunnel).await?;
+        let error = tokio::select! {
+            line = read_line(&mut tunnel) => line?,
+            // The limits per user no longer count this connection. Closing it makes the agent stop, too.
+            () = caller.closed() => return Ok(()),
+        };
         if !error.is_empty() {
             // The caller may have given up.
             let _ = caller.send(Err(io::Error::other(error)));
@@ -300,5 +304,14 @@ mod tests {
         };
         assert_eq!(tokio::join!(served, responded, called).2, 100_000);
         assert_eq!(usage.memory_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dial_ends_with_its_caller() {
+        let (tunnels, (server, _agent)) = (Tunnels::default(), tokio::io::duplex(1024));
+        let served = tunnels.register("a").serve(Box::new(server), Arc::default());
+        let called = timeout(Duration::from_secs(1), tunnels.dial("user", "a", KUBELET.to_owned()));
+        let (served, called) = tokio::join!(timeout(Duration::from_secs(2), served), called);
+        assert!(called.is_err() && served.is_ok());
     }
 }

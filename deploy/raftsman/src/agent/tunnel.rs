@@ -13,12 +13,14 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Connections of one server. Above this, [`Connections::close_one`] frees a slot.
-const CONNECTIONS_MAX: usize = 4096;
+/// Connections of one server. Above this, [`Connections::close_one`] frees a slot. It exceeds the 4,096 forwarded requests that a few
+/// users can have in a server.
+const CONNECTIONS_MAX: usize = 5120;
 
 /// Runs until the future is dropped. `given` is the server that the agent was started with.
 pub(super) async fn run(link: Link, given: Uri, mut known: watch::Receiver<Vec<Uri>>, kubelet: SocketAddr) {
@@ -96,7 +98,12 @@ async fn next_target(link: &Link, server: &Uri, kubelet: SocketAddr) -> Result<(
 }
 
 async fn relay(mut tunnel: Io, target: SocketAddr, stall: Arc<Stall>) -> io::Result<()> {
-    match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(target)).await? {
+    let connected = tokio::select! {
+        connected = tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(target)) => connected?,
+        // The server sends nothing before the response, so this is the end of the tunnel.
+        _ = tunnel.read_u8() => return Ok(()),
+    };
+    match connected {
         Ok(connection) => {
             api_streams::configure(&connection)?;
             write_line(&mut tunnel, "").await?;
@@ -128,5 +135,17 @@ mod tests {
                 assert!(ends[closed].0.write(b"").await.is_err(), "{closed}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_dial_ends_when_the_server_closes_the_tunnel() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let target = listener.local_addr().unwrap();
+        // Fills the backlog, so that the next connection gets no response.
+        let _queued = [TcpStream::connect(target).await.unwrap(), TcpStream::connect(target).await.unwrap()];
+        let (_, tunnel) = duplex(1);
+        relay(Box::new(tunnel), target, Arc::default()).await.unwrap();
     }
 }
