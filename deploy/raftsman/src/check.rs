@@ -2,6 +2,7 @@
 
 mod disk;
 mod kernel;
+mod runc;
 
 use crate::config::{Component, Config, PodNetwork, Settings};
 use crate::{agent, network, runtimes};
@@ -136,6 +137,9 @@ pub(crate) async fn node(config: &Config) -> Vec<Finding> {
         return findings;
     }
     let tools = Tools::find().map(|_| "containerd, runc and CNI plugins".to_owned());
+    if tools.is_ok() {
+        findings.push(runc::finding().await);
+    }
     findings.push(Finding::required("container runtime", tools.map_err(|missing| missing.to_string())));
     if config.node.pod_network != PodNetwork::Cni {
         let path =

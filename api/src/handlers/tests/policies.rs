@@ -533,3 +533,28 @@ async fn policies_apply_to_webhook_configurations_but_not_to_policies() {
         assert_eq!(server.post(&hooks, &other).await.expect(201)["metadata"]["labels"]["a"], "b");
     }
 }
+
+#[tokio::test]
+async fn the_example_rejects_mirror_pods_with_labels() {
+    let mut server = Server::start().await;
+    let documents = include_str!("../../../../deploy/manifests/mirror-pod-labels.yaml").split("---\n");
+    for (resource, text) in ["validatingadmissionpolicies", "validatingadmissionpolicybindings"].iter().zip(documents) {
+        server.configure(resource, codec::decode(Format::Yaml, text.as_bytes()).unwrap().value).await;
+    }
+    let labelled = |mut pod: Value| {
+        pod["metadata"]["labels"] = json!({"app": "webhook"});
+        pod
+    };
+    server.post(PODS, &labelled(pod("ordinary"))).await.expect(201);
+    let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "a"}}});
+    let uid = server.post("/api/v1/nodes", &node).await.expect(201)["metadata"]["uid"].take();
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": uid, "controller": true});
+    let metadata =
+        json!({"name": "m", "annotations": {"kubernetes.io/config.mirror": "hash"}, "ownerReferences": [owner]});
+    let mut mirror = with(pod("m"), json!({"metadata": metadata}));
+    mirror["spec"]["nodeName"] = json!("n");
+    server.user = Arc::new(UserInfo::new("system:node:n", ["system:nodes"]));
+    let (code, _, message) = server.post(PODS, &labelled(mirror.clone())).await.rejection();
+    assert!(code == 403 && message.ends_with("must not have labels"), "{code}: {message}");
+    server.post(PODS, &mirror).await.expect(201);
+}
