@@ -16,8 +16,10 @@ const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(1000);
 /// A key with a longer delay is not added. Users choose some delays, and tokio panics on a deadline near the end of the clock.
 const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+/// Number of delayed keys above which delays are shortened to [`BACKOFF_MAX`]. The key of a deleted object stays until it is due.
+const LONG_DELAYS_MAX: usize = 10_000;
 
-/// A queue of keys. It is bounded by the number of distinct keys, which is that of the objects. Cheap to clone.
+/// A queue of keys. It is bounded by the number of objects, including recently deleted ones. Cheap to clone.
 #[derive(Debug)]
 pub struct Queue<T> {
     shared: Arc<Shared<T>>,
@@ -98,6 +100,7 @@ impl<T: Clone + Eq + Hash> Queue<T> {
     }
 
     /// Adds a key after a delay. A key that is already delayed is added once, at the earlier of both times, as in client-go.
+    /// A long delay can end early if the queue has many, so the worker must check the time.
     pub fn add_after(&self, item: T, delay: Duration) {
         if delay.is_zero() {
             return self.add(item);
@@ -105,8 +108,10 @@ impl<T: Clone + Eq + Hash> Queue<T> {
         if delay > DELAY_MAX {
             return;
         }
-        let at = Instant::now() + delay;
-        if self.shared.state.lock().delay(item, at) {
+        let mut state = self.shared.state.lock();
+        let delay = if state.due.len() < LONG_DELAYS_MAX { delay } else { delay.min(BACKOFF_MAX) };
+        if state.delay(item, Instant::now() + delay) {
+            drop(state);
             self.shared.changed.notify_one();
         }
     }
@@ -370,5 +375,15 @@ mod tests {
         let queue = Queue::new("test");
         queue.add_after("a", longest);
         assert!(tokio::time::timeout(Duration::from_secs(1), queue.next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timers_of_deleted_objects_do_not_accumulate() {
+        let queue = Queue::new("test");
+        (0..2 * LONG_DELAYS_MAX).for_each(|key| queue.add_after(key, Duration::from_secs(2_000_000_000)));
+        while let Ok(key) = tokio::time::timeout(2 * BACKOFF_MAX, queue.next()).await {
+            queue.done(&key);
+        }
+        assert_eq!(queue.shared.state.lock().due.len(), LONG_DELAYS_MAX);
     }
 }

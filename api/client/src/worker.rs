@@ -17,7 +17,7 @@ const WORKER: TaskKind = TaskKind { name: "controller worker", on_error: OnError
 pub enum Next {
     /// When something changes.
     Wait,
-    /// When this time has passed.
+    /// After this delay. A long one can end early ([`Queue::add_after`]), so the reconciler must check the time.
     After(Duration),
     /// With a delay that grows each time, as after an error, because the state allows no decision yet.
     Retry,

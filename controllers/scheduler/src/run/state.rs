@@ -67,6 +67,8 @@ impl State {
         self.queue.remove(pod.uid());
         self.nominate(pod, None);
         if is_gone {
+            // Cancels the wait. Its task would keep the deleted pod in memory, outside all quotas.
+            self.waits.remove(pod.uid());
             if let Some(counted) = self.cache.remove_pod(pod.uid()) {
                 self.handle_event(&ClusterEvent::PodGone(counted));
             }

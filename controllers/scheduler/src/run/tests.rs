@@ -262,3 +262,25 @@ async fn a_binding_that_fails_with_404_is_retried_until_the_watch_reports_the_de
     cluster.pods.delete(&Key::new("a", "missing"));
     assert_eq!(cluster.settle().await.0, "");
 }
+
+#[tokio::test(start_paused = true)]
+async fn deleted_pods_do_not_wait_for_their_volumes() {
+    let cluster = Cluster::start().await;
+    let volumes = Vec::from_iter((0..200).map(|number| {
+        let name = format!("c{number}");
+        let metadata = json!({"namespace": "a", "name": name, "annotations": {SELECTED_NODE: "n"}});
+        cluster.volume_claims.apply(object(json!({"metadata": metadata, "spec": {"storageClassName": "c"}})));
+        json!({"name": name, "persistentVolumeClaim": {"claimName": name}})
+    }));
+    let mut pods = Vec::new();
+    for number in 0..20 {
+        let key = Key::new("a", format!("p{number}"));
+        cluster.add(&format!("{} spec={}", key.name, json!({"volumes": volumes})));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        pods.push(Arc::downgrade(&cluster.pods.index().get(&key).unwrap()));
+        cluster.pods.delete(&key);
+    }
+    // The scheduler's caches can still have the first and the last pods.
+    let kept = pods.iter().filter(|pod| pod.strong_count() > 0).count();
+    assert!(kept <= 3, "{kept}");
+}
