@@ -29,7 +29,7 @@ pub(crate) fn definitions() -> ApiResource {
 /// True for a 404 that is about the path and not about an object: the kind is not served in this version.
 pub(crate) fn is_unserved(error: &Error) -> bool {
     let messages = ["the server could not find the requested resource", "404 page not found"];
-    matches!(error, Error::Api(status) if status.code == 404 && messages.iter().any(|text| status.message.contains(text)))
+    matches!(error, Error::Api(status) if status.code == 404 && messages.iter().any(|text| status.message.starts_with(text)))
 }
 
 /// Returns all kinds in all versions, without subresources.
@@ -116,5 +116,12 @@ mod tests {
             (kind.resource.api_version.as_str(), kind.resource.kind.as_str(), kind.is_preferred)
         });
         assert_eq!(found.collect::<Vec<_>>(), [("g/v2", "a", true), ("g/v1", "a", false), ("g/v1", "b", true)]);
+    }
+
+    #[test]
+    fn the_name_of_a_missing_object_is_not_taken_for_a_missing_kind() {
+        let error = |message| Error::Api(kube::core::Status::failure(message, "NotFound").with_code(404).boxed());
+        assert!(is_unserved(&error("404 page not found")));
+        assert!(!is_unserved(&error(r#"roles.rbac.authorization.k8s.io "404 page not found" not found"#)));
     }
 }

@@ -5,6 +5,7 @@ use crate::objects::{ignore_gone_or_changed, is_finished, name};
 use crate::{Context, Informers};
 use api_client::Key;
 use api_client::Queue;
+use api_client::errors::is_too_large;
 use api_client::worker::{self, Next};
 use api_machinery::names::is_dns1123_subdomain;
 use jiff::Timestamp;
@@ -106,7 +107,11 @@ impl Collector {
                 }]);
             }
             let patch = Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": status }));
-            ignore_gone_or_changed(pods.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)?;
+            match pods.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await {
+                // A retry would fail, too.
+                Err(Error::Api(status)) if is_too_large(&status) => {}
+                patched => ignore_gone_or_changed(patched)?,
+            }
         }
         let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
         let parameters = DeleteParams {
@@ -133,5 +138,20 @@ mod tests {
         tokio::time::sleep(QUARANTINE).await;
         assert_eq!(collector.gone(names.clone()).await.unwrap(), names);
         assert_eq!(server.requests(), [""; 0]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_is_too_large_for_its_final_status_is_deleted() {
+        const POD: &str = "/api/v1/namespaces/a/pods/p";
+        let server = Server::with([(POD, json!({"metadata": {"namespace": "a", "name": "p"}}))]);
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |method, _| {
+            own.fail_requests((method == "PATCH").then_some(413))
+        });
+        let informers = crate::testing::context(&Server::default().client()).informers;
+        let pod = Arc::new(serde_json::from_value::<Pod>(server.get(POD).unwrap()).unwrap());
+        let collector = Collector { client, informers, missing: Mutex::default() };
+        collector.remove(&Removal { pod, disruption: None }).await.unwrap();
+        assert_eq!(server.get(POD), None);
     }
 }
