@@ -49,6 +49,7 @@ mod history;
 mod objects;
 mod ownership;
 mod pods;
+mod replacements;
 mod search;
 mod selection;
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::plan::{self, Observed, Plan};
 use crate::history::{self, History, Source};
 use crate::objects::{controller_of, is_terminating, name, uid};
 use crate::pods::{Pods, from_template, queue_when_available};
+use crate::replacements::Replacements;
 use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
@@ -17,11 +18,10 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::PostParams;
 use kube::{Api, Client};
-use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// DaemonSets reconciled at a time (kube-controller-manager: `--concurrent-daemonset-syncs`).
 const WORKERS: usize = 2;
@@ -31,11 +31,8 @@ const COMPONENT: &str = "daemonset-controller";
 /// Time after which a set is reconciled again if the informer does not show this controller's own writes yet. Mostly the watch
 /// triggers that earlier.
 const STALE_RETRY: Duration = Duration::from_secs(1);
-/// Delays before a pod that has ended is replaced: the first one, which doubles each time, and the longest one.
-const REPLACE_AFTER: Duration = Duration::from_secs(1);
+/// Longest delay before a pod that has ended is replaced.
 const REPLACE_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
-/// Nodes whose delays are remembered. Above this they are forgotten.
-const DELAYS_MAX: usize = 16_384;
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -51,8 +48,8 @@ pub(super) struct Controller {
     context: Context,
     recorder: Recorder,
     pods: Pods,
-    /// When the last pod that had ended was replaced, and the delay before the next one, by set and node.
-    delays: Mutex<HashMap<(Key, String), (Instant, Duration)>>,
+    /// By set and node.
+    replacements: Replacements<(Key, String)>,
     pub(super) queue: Queue<Key>,
     sets: Arc<Search<DaemonSet>>,
 }
@@ -67,7 +64,7 @@ impl Controller {
             client,
             recorder,
             context: context.clone(),
-            delays: Mutex::default(),
+            replacements: Replacements::new(REPLACE_AFTER_MAX),
             sets: Search::new(&context.informers.daemon_sets, &queue, &context.supervisor),
             queue,
         });
@@ -219,9 +216,10 @@ impl Controller {
         let created = self.pods.create(set, key, nodes.len(), build).await;
         let (mut delete, mut next) = (plan.delete, None);
         for pod in plan.ended {
-            match self.delay(key, &pod) {
-                Some(left) => next = Some(next.map_or(left, |next: Duration| next.min(left))),
-                None => {
+            let node = super::fit::target(&pod).unwrap_or_default().to_owned();
+            match self.replacements.try_begin((key.clone(), node)) {
+                Err(left) => next = Some(next.map_or(left, |next: Duration| next.min(left))),
+                Ok(()) => {
                     let (reason, message) = plan::ended_event(&pod);
                     let level = if reason.starts_with("Failed") { Level::Warning } else { Level::Normal };
                     self.recorder.event(set, level, reason, message);
@@ -231,24 +229,6 @@ impl Controller {
         }
         self.pods.delete(set, key, &delete).await?;
         created.map(|()| next)
-    }
-
-    /// The time until a pod that has ended may be replaced; `None` if it may be replaced now.
-    fn delay(&self, key: &Key, pod: &Pod) -> Option<Duration> {
-        let node = super::fit::target(pod).unwrap_or_default().to_owned();
-        let (now, mut delays) = (Instant::now(), self.delays.lock());
-        let entry = (key.clone(), node);
-        let next = match delays.get(&entry) {
-            Some((last, delay)) if now - *last < *delay => return Some(*delay - (now - *last)),
-            // A pod that ran for longer than that is no longer rejected.
-            Some((last, delay)) if now - *last < REPLACE_AFTER_MAX * 2 => (*delay * 2).min(REPLACE_AFTER_MAX),
-            _ => REPLACE_AFTER,
-        };
-        if delays.len() >= DELAYS_MAX {
-            delays.clear();
-        }
-        delays.insert(entry, (now, next));
-        None
     }
 
     async fn update_status(

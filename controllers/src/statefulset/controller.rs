@@ -4,8 +4,11 @@ use super::claims::{Claims, Failure};
 use super::identity;
 use super::plan::{self, Observed, Plan, Step};
 use crate::history::{self, History, Source};
-use crate::objects::{controller_of, ignore_gone_or_changed, is_namespace_terminating, is_terminating, name, uid};
+use crate::objects::{
+    controller_of, ignore_gone_or_changed, is_finished, is_namespace_terminating, is_terminating, name, uid,
+};
 use crate::pods::{pods_at_a_time, queue_when_available};
+use crate::replacements::Replacements;
 use crate::search::Search;
 use crate::{Context, ownership};
 use api_client::events::Level;
@@ -31,6 +34,8 @@ const HASH: &str = "controller.kubernetes.io/hash";
 /// Time after which a set is reconciled again if the informers do not show this controller's own writes yet. Mostly the watch
 /// triggers that earlier.
 const STALE_RETRY: Duration = Duration::from_secs(1);
+/// Longest delay before a pod that has ended is replaced, as for the restart of a container.
+const REPLACE_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -48,6 +53,8 @@ pub(super) struct Controller {
     claims: Claims,
     pod_writes: Writes<Pod>,
     set_writes: Writes<StatefulSet>,
+    /// By uid of the set, its update revision, and ordinal.
+    replacements: Replacements<(String, String, i32)>,
     pub(super) queue: Queue<Key>,
     sets: Arc<Search<StatefulSet>>,
 }
@@ -65,6 +72,7 @@ impl Controller {
             context: context.clone(),
             pod_writes: Writes::new(&context.informers.pods),
             set_writes: Writes::new(&context.informers.stateful_sets),
+            replacements: Replacements::new(REPLACE_AFTER_MAX),
             sets: Search::new(&context.informers.stateful_sets, &queue, &context.supervisor),
             queue,
         });
@@ -233,7 +241,25 @@ impl Controller {
             }
             Step::Repair(pod) => self.repair(set, key, pod).await,
             Step::OwnClaims(pod) => self.claims.set_owners(set, pod).await,
-            Step::Delete(pod) => self.delete(set, key, pod).await,
+            Step::Delete(pod) => match self.try_begin_replacement(observed, pod) {
+                Ok(()) => self.delete(set, key, pod).await,
+                Err(left) => {
+                    self.queue.add_after(key.clone(), left);
+                    Ok(())
+                }
+            },
+        }
+    }
+
+    /// Applies [`Replacements::try_begin`] if the pod has ended and will be created again. kube-controller-manager has no such
+    /// delay, but limits its requests per second.
+    fn try_begin_replacement(&self, observed: &Observed<'_>, pod: &Pod) -> Result<(), Duration> {
+        let set = observed.set;
+        match identity::ordinal(set, pod) {
+            Some(ordinal) if is_finished(pod) && identity::ordinals(set).contains(&ordinal) => {
+                self.replacements.try_begin((uid(&set.metadata).to_owned(), observed.update.to_owned(), ordinal))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -282,3 +282,30 @@ async fn a_stateful_set_with_a_rejected_pod_is_queued_when_another_becomes_avail
     assert!(controller.reconcile(Key::new("a", "db")).await.is_err());
     assert!(testing::has_delayed_key(&controller.queue).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_fails_repeatedly_is_replaced_with_a_growing_delay() {
+    let (cluster, path) = (Cluster::new(&set(json!({"replicas": 1}))), format!("{PODS}/db-0"));
+    let create_and_fail = async || {
+        cluster.reconcile().await;
+        cluster.change(&path, |pod| pod["status"] = json!({"phase": "Failed"}));
+    };
+    for seconds in [0, 1, 2, 4] {
+        create_and_fail().await;
+        for _ in 0..seconds {
+            assert_eq!(cluster.reconcile().await, [""; 0]);
+            tokio::time::advance(std::time::Duration::from_secs(1)).await;
+        }
+        cluster.reconcile().await;
+        assert_eq!(cluster.server.get(&path), None);
+    }
+    create_and_fail().await;
+    // Takes the expired timer out of the queue, which keeps only the earliest one of a key.
+    cluster.controller.queue.done(&cluster.controller.queue.next().await);
+    assert_eq!(cluster.reconcile().await, [""; 0]);
+    // A new template ends the delay.
+    cluster.change(SET, |set| set["spec"]["template"]["metadata"]["annotations"] = json!({"a": "b"}));
+    cluster.reconcile().await;
+    assert_eq!(cluster.server.get(&path), None);
+    assert!(testing::has_delayed_key(&cluster.controller.queue).await);
+}
