@@ -30,6 +30,7 @@ pub(crate) fn sets(route: &Route, mode: Mode) -> usize {
     match mode {
         _ if route.affinity_seconds.is_none() => 0,
         Mode::Nftables | Mode::Iptables => route.all_backends().count(),
+        Mode::Ipvs if route.bypasses_ipvs => route.all_backends().count(),
         Mode::Ipvs if route.external.is_some() => route.backends.len(),
         _ => 0,
     }

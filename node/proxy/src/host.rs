@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -26,6 +27,9 @@ const LOCK_MODE: u32 = 0o600;
 const BRIDGE_FILTERS: [&str; 2] =
     ["/proc/sys/net/bridge/bridge-nf-call-iptables", "/proc/sys/net/bridge/bridge-nf-call-ip6tables"];
 const FORWARDING_V4: &str = "/proc/sys/net/ipv4/ip_forward";
+/// Applies to IPv6, too.
+const LOCAL_PORTS: &str = "/proc/sys/net/ipv4/ip_local_port_range";
+const LOCAL_PORTS_DEFAULT: RangeInclusive<u16> = 32768..=60999;
 
 /// The right to change the rules of this network namespace. It ends when it is dropped, or with the process.
 #[derive(Debug)]
@@ -54,6 +58,13 @@ pub fn lock() -> io::Result<Lock> {
 /// The file cannot be opened.
 pub fn check_lock() -> io::Result<()> {
     open_lock_file().map(drop).map_err(lock_file_error)
+}
+
+/// The source ports of this machine's outgoing connections.
+pub(crate) fn local_ports() -> RangeInclusive<u16> {
+    let text = fs::read_to_string(LOCAL_PORTS).unwrap_or_default();
+    let mut ends = text.split_whitespace().flat_map(str::parse);
+    ends.next().zip(ends.next()).map_or(LOCAL_PORTS_DEFAULT, |(first, last)| first..=last)
 }
 
 fn lock_file_error(error: io::Error) -> io::Error {

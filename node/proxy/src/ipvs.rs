@@ -1,4 +1,5 @@
 //! The mode `ipvs`: a virtual server for each frontend, with a real server for each backend.
+//! Frontends with [`crate::route::Route::bypasses_ipvs`] have none; nftables serves them.
 //!
 //! IPVS only selects backends and translates packets. The table of the mode `nftables` still checks sources, rejects and
 //! masquerades. A virtual server has one list of backends, so with `externalTrafficPolicy: Local` it serves the clients outside

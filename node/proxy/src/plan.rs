@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// Label of Services that another proxy serves.
@@ -47,6 +48,15 @@ impl Plan {
             for backends in std::iter::once(&mut route.backends).chain(route.external.as_mut()) {
                 backends.retain(|backend| !networks.iter().any(|network| network.contains(&backend.address.ip())));
             }
+        }
+    }
+
+    /// Marks the routes whose frontend can be the source of this machine's own connections. A virtual server there would take the
+    /// replies, because IPVS treats a SYN-ACK or a UDP response as a new connection.
+    pub(crate) fn bypass_ipvs(&mut self, local_ports: &RangeInclusive<u16>) {
+        for (frontend, route) in &mut self.routes {
+            route.bypasses_ipvs = local_ports.contains(&frontend.address.port())
+                && matches!(route.origin, Origin::NodePort | Origin::LoadBalancer | Origin::ExternalIp);
         }
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Route {
     pub(crate) affinity_seconds: Option<u32>,
     /// The [`crate::affinity::shared_set`] of the Service's namespace.
     pub(crate) affinity_set: u8,
+    /// True if nftables serves the frontend in the mode `ipvs`, too; see [`crate::plan::Plan::bypass_ipvs`].
+    pub(crate) bypasses_ipvs: bool,
 }
 
 /// The field that defines a frontend. If Services claim the same frontend, the earlier variant wins.

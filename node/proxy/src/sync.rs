@@ -15,6 +15,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -56,6 +57,8 @@ pub(crate) struct Proxy {
     zone: Option<String>,
     /// The networks of Services.
     networks: BTreeSet<IpNet>,
+    /// See [`host::local_ports`].
+    local_ports: RangeInclusive<u16>,
     pending: Arc<Pending>,
     pub(crate) table: Table,
     cost: Budget<{ cost::NAMESPACE_MAX }>,
@@ -108,6 +111,7 @@ impl Proxy {
             options,
             zone: None,
             networks: BTreeSet::new(),
+            local_ports: host::local_ports(),
             pending,
             table: Table::default(),
             cost: Budget::default(),
@@ -145,11 +149,14 @@ impl Proxy {
         }
         self.has_configured_conntrack = self.has_configured_conntrack || conntrack::sysctls::configure();
         self.check_routes().await;
-        if self.kernel.has_lost_rules().await {
-            tracing::warn!("another program has changed the rules of the service proxy; restoring them");
-        }
+        self.follow_local_ports();
+        // `remove_drained` does nothing after `has_lost_rules` has returned true, so it runs first.
+        // While the kernel rejects an endpoint, `has_lost_rules` returns true at every check.
         if let Err(error) = self.kernel.remove_drained().await {
             tracing::warn!(%error, "failed to remove endpoints without connections; replacing all rules");
+        }
+        if self.kernel.has_lost_rules().await {
+            tracing::warn!("another program has changed the rules of the service proxy; restoring them");
         }
     }
 
@@ -217,6 +224,14 @@ impl Proxy {
         }
     }
 
+    fn follow_local_ports(&mut self) {
+        let ports = host::local_ports();
+        if ports != self.local_ports {
+            self.local_ports = ports;
+            self.queue_all();
+        }
+    }
+
     fn queue_all(&self) {
         self.pending.add(self.informers.services.index().list().iter().map(|service| Key::of(&**service)));
     }
@@ -250,6 +265,9 @@ impl Proxy {
             service.map(|service| plan(&service, &slices, &self.options, self.zone.as_deref())).unwrap_or_default();
         if plan.is_cut() {
             tracing::warn!(service = %key, "too many addresses, ports and endpoints: some ports are not served");
+        }
+        if self.kernel.mode == Mode::Ipvs {
+            plan.bypass_ipvs(&self.local_ports);
         }
         let exempt: Vec<_> = plan.routes.extract_if(.., |_, route| route.leads_to_api()).collect();
         self.limit(key, &mut plan);

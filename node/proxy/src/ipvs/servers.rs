@@ -41,7 +41,7 @@ impl Servers {
     pub(super) fn apply(&mut self, changes: &[RouteChange]) -> Script {
         let mut script = Script::default();
         for RouteChange { frontend, new, .. } in changes {
-            let server = new.as_ref().map(|route| self.wanted(*frontend, route));
+            let server = new.as_ref().filter(|route| !route.bypasses_ipvs).map(|route| self.wanted(*frontend, route));
             self.replace(*frontend, server.unwrap_or_default(), &mut script);
         }
         script

@@ -33,15 +33,16 @@ impl Items {
     pub(super) fn add_route(&mut self, frontend: Frontend, route: &Route, assigned: &Assigned) {
         let masquerading = if route.masquerades_pods() { "masquerade-all" } else { "masquerade-except-pods" };
         self.add_element(masquerading, key(frontend), String::new());
+        let has_ipvs = self.has_ipvs && !route.bypasses_ipvs;
         // Without a virtual server, clients in the cluster must still reach a backend with the address of the frontend.
         let is_own_backend = || route.backends.iter().any(|backend| backend.address == frontend.address);
-        if self.has_ipvs && !(route.external.as_ref().is_some_and(Vec::is_empty) && is_own_backend()) {
+        if has_ipvs && !(route.external.as_ref().is_some_and(Vec::is_empty) && is_own_backend()) {
             self.add_element("virtual-servers", key(frontend), String::new());
         }
-        let in_ipvs = self.has_ipvs && route.external.is_none();
+        let in_ipvs = has_ipvs && route.external.is_none();
         self.add_backends(&ALL_CLIENTS, frontend, route, assigned, &route.backends, in_ipvs);
         if let Some(backends) = &route.external {
-            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, assigned, backends, self.has_ipvs);
+            self.add_backends(&EXTERNAL_CLIENTS, frontend, route, assigned, backends, has_ipvs);
         }
     }
 

@@ -141,3 +141,40 @@ fn ipvs_forwards_sctp_and_the_icmp_errors_of_clients() {
         });
     }
 }
+
+#[test]
+fn ipvs_does_not_take_the_replies_to_its_node() {
+    let Some(lab) = Lab::new("ipvs-replies") else { return };
+    let ports = Vec::from_iter((20000..20020).map(|port| json!({"name": "TCP", "port": port})));
+    let mut node = Node::new(&lab, Mode::Ipvs);
+    node.set(json!({"type": "LoadBalancer", "ports": ports}), &["a"]);
+    lab.shell("echo 20000 20019 >/proc/sys/net/ipv4/ip_local_port_range");
+    lab.block_on(node.proxy.check());
+    node.sync();
+    for address in ["192.0.2.9:8080", "[2001:db8::9]:8080"] {
+        assert!(lab.get("node", address).starts_with("outside "));
+    }
+    for policy in ["Cluster", "Local"] {
+        node.set(json!({"type": "LoadBalancer", "ports": ports, "externalTrafficPolicy": policy}), &["a"]);
+        for client in ["outside", "a", "c"] {
+            for address in ["192.0.2.1:20000", "[2001:db8::1]:20019", "10.96.0.5:20000"] {
+                assert!(lab.get(client, address).starts_with("a "), "{policy} {client} {address}");
+            }
+        }
+    }
+    assert!(!lab.block_on(node.proxy.kernel.has_lost_rules()));
+}
+
+#[test]
+fn ipvs_removes_drained_endpoints_despite_a_rejected_one() {
+    let Some(lab) = Lab::new("ipvs-rejected") else { return };
+    lab.shell("ip route add broadcast 198.51.100.200 dev to-outside table local");
+    let mut node = Node::new(&lab, Mode::Ipvs);
+    node.set(json!({}), &["a", "distant"]);
+    node.set(json!({}), &["b", "distant"]);
+    let before = lab.shell("ipvsadm --save -n");
+    assert!(before.contains("10.42.0.2:") && !before.contains("198.51.100.200:"), "{before}");
+    lab.block_on(node.proxy.check());
+    node.sync();
+    assert!(!lab.shell("ipvsadm --save -n").contains("10.42.0.2:"));
+}
