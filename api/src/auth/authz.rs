@@ -43,6 +43,8 @@ pub struct Decision {
 #[derive(Debug, Default)]
 pub struct Authorizer {
     policy: RwLock<Policy>,
+    /// One for each kind of the [`feed::Feed`]; empty without one.
+    barriers: RwLock<Arc<[feed::barrier::Barrier]>>,
     nodes: Option<NodeAuthorizer>,
     chain: RwLock<Option<Arc<[Link]>>>,
     slow_turns: Turns<1, { usize::MAX }>,
@@ -57,6 +59,14 @@ impl Authorizer {
     /// Adds a Node authorizer.
     pub fn with_nodes(self, nodes: NodeAuthorizer) -> Self {
         Self { nodes: Some(nodes), ..self }
+    }
+
+    /// Waits until the policy for a namespace has every change that was acknowledged before the call. Returns false if that fails.
+    /// The caller must limit the time.
+    pub(crate) async fn catch_up(&self, namespace: &str) -> bool {
+        let barriers = Arc::clone(&self.barriers.read());
+        let waits = barriers.iter().map(|barrier| barrier.wait(namespace));
+        futures::future::join_all(waits).await.iter().all(Option::is_some)
     }
 
     pub(crate) fn nodes(&self) -> Option<&NodeAuthorizer> {

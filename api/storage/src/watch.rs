@@ -155,6 +155,16 @@ impl Watch {
         self.source.cache.is_some() && matches!(self.state, State::Opening(_) | State::History(_))
     }
 
+    /// False if the resource had no usable cache when the watch was opened. It then reads only from the store.
+    pub fn has_cache(&self) -> bool {
+        self.source.cache.is_some()
+    }
+
+    /// True if the last poll was pending because the cache had no further event, and not because the watch waits for a turn.
+    pub fn is_drained(&self) -> bool {
+        self.is_idle && matches!(self.state, State::Live(_))
+    }
+
     /// Estimated memory for the copies of a long namespace, name or indexed value. It is 0 for ordinary ones.
     pub fn key_bytes(&self) -> usize {
         self.source.scope.key_bytes()

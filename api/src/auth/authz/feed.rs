@@ -6,6 +6,7 @@
 //! A tenant can write faster than changes are decoded, so events are first read into a [`Backlog`].
 
 mod backlog;
+pub(super) mod barrier;
 
 use crate::auth::authz::policy::{Binding, Role};
 use crate::auth::authz::{Authorizer, escalation};
@@ -14,6 +15,7 @@ use api_storage::{
     WatchStart,
 };
 use backlog::Backlog;
+use barrier::Waiters;
 use futures::StreamExt;
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
@@ -47,7 +49,6 @@ pub struct Feed {
 }
 
 /// One of the four kinds.
-#[derive(Clone)]
 struct Kind {
     content: Content,
     cluster: bool,
@@ -57,6 +58,7 @@ struct Kind {
     /// The resource version of each object, by namespace and name. These versions are in the policy or in the backlog, and are
     /// never queued again. So a backlog must be applied completely before it is dropped.
     versions: HashMap<(String, String), i64>,
+    waiters: Waiters,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +84,7 @@ impl Feed {
             ),
             revision: 0,
             versions: HashMap::new(),
+            waiters: Waiters::new(),
         };
         let kinds = [
             kind(Content::Role, "clusterroles", "ClusterRole", true),
@@ -89,6 +92,7 @@ impl Feed {
             kind(Content::Binding, "clusterrolebindings", "ClusterRoleBinding", true),
             kind(Content::Binding, "rolebindings", "RoleBinding", false),
         ];
+        *authorizer.barriers.write() = kinds.iter().map(|kind| kind.waiters.barrier(&kind.store)).collect();
         Self { kinds, authorizer }
     }
 
@@ -159,7 +163,7 @@ impl Kind {
             if let Err(reason) = poll_fn(|context| self.poll_events(context, &mut watch, &mut backlog)).await {
                 break reason;
             }
-            if watch.is_behind_cache() {
+            if self.needs_list(&watch) {
                 match self.skip_history(&mut backlog).await {
                     Ok(current) => watch = current,
                     Err(error) => break error.to_string(),
@@ -181,6 +185,7 @@ impl Kind {
         watch: &mut Watch,
         backlog: &mut Backlog,
     ) -> Poll<Result<(), String>> {
+        self.waiters.receive(context);
         while !watch.is_behind_cache()
             && let Poll::Ready(item) = watch.poll_next_unpin(context)
         {
@@ -195,7 +200,16 @@ impl Kind {
             }
             self.revision = item.revision();
         }
-        if backlog.is_empty() && !watch.is_behind_cache() { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if watch.is_drained() {
+            self.waiters.mark_as_queued(backlog);
+        }
+        self.waiters.release(backlog);
+        if backlog.is_empty() && !self.needs_list(watch) { Poll::Pending } else { Poll::Ready(Ok(())) }
+    }
+
+    /// True if the watch is behind, or if requests wait and the watch cannot report that it is drained.
+    fn needs_list(&self, watch: &Watch) -> bool {
+        watch.is_behind_cache() || (!watch.has_cache() && self.waiters.has_received())
     }
 
     /// Finds the missed changes with a list, and returns a watch of later ones. The store's history can be slower than the writes.
@@ -210,6 +224,7 @@ impl Kind {
             self.queue_deletion(&key, backlog);
         }
         self.revision = page.resource_version;
+        self.waiters.mark_as_queued(backlog);
         self.open().await
     }
 
@@ -378,5 +393,29 @@ mod tests {
         removed.sort();
         assert_eq!(written, ["changed", "deleted"]);
         assert_eq!(removed, ["new-1", "new-2"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_barrier_waits_for_the_backlog_of_its_namespace() {
+        // The longer backlog does not fit into the window of the cache.
+        for (count, has_cache) in [(8, true), (40, true), (8, false)] {
+            let Feed { kinds: [.., mut bindings], authorizer } = Feed::new(&storage(), Arc::default());
+            if !has_cache {
+                let resource = Resource::new(escalation::GROUP, "v1", "rolebindings", "RoleBinding", true);
+                bindings.store = storage().resource(resource.uncached());
+            }
+            bindings.load(&authorizer).await.unwrap();
+            let watch = bindings.open().await.unwrap();
+            for name in 0..count {
+                create(&bindings, "busy", &name.to_string(), 600_000).await;
+            }
+            let barrier = bindings.waiters.barrier(&bindings.store);
+            tokio::select! {
+                biased;
+                waited = tokio::time::timeout(Duration::from_secs(60), barrier.wait("busy")) => assert_eq!(waited, Ok(Some(()))),
+                reason = bindings.apply(watch, &authorizer) => panic!("{reason}"),
+            }
+            assert_eq!(authorizer.read(|policy| policy.binding_names(false).len()), count);
+        }
     }
 }

@@ -347,3 +347,38 @@ async fn writes_of_the_kubernetes_service_need_the_permission_for_its_endpoints(
     server.post(SERVICES, &alias).await.expect(403);
     server.post("/api/v1/namespaces/kube-public/services", &alias).await.expect(201);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_escalation_check_waits_for_acknowledged_changes_of_roles_and_bindings() {
+    use super::{Authorizer, ContinueKey, MemoryStore, Registry, Settings, Storage};
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let authorizer = Arc::new(Authorizer::default());
+    let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
+    let registry = Registry::new(crate::resources::TABLE, &storage, Arc::clone(&authorizer), &settings);
+    let mut server = Server::on_storage(storage.clone(), |_| registry).await;
+    let (roles, bindings) = (format!("{RBAC}/roles"), format!("{RBAC}/rolebindings"));
+    let binding = |role: &str| {
+        json!({"metadata": {"name": role}, "roleRef": {"kind": "Role", "name": role},
+        "subjects": [{"kind": "User", "name": "jane"}]})
+    };
+    let rules = json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}]);
+    server.post(&roles, &json!({"metadata": {"name": "revoked"}, "rules": rules})).await.expect(201);
+    server.post(&bindings, &binding("revoked")).await.expect(201);
+    let mut feed = crate::auth::authz::feed::Feed::new(&storage, authorizer);
+    feed.load().await.unwrap();
+    server.delete(&format!("{bindings}/revoked")).await.expect(200);
+    server.post(&roles, &json!({"metadata": {"name": "new"}})).await.expect(201);
+
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    let bind = async |role: &str| server.post(&bindings, &binding(role)).await.code;
+    assert_eq!(bind("revoked").await, 429, "the feed does not run yet");
+    let late_feed = async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        feed.run(tokio_util::sync::CancellationToken::new()).await
+    };
+    tokio::select! {
+        codes = futures::future::join(bind("revoked"), bind("new")) => assert_eq!(codes, (403, 201)),
+        ended = late_feed => panic!("{ended:?}"),
+    }
+}

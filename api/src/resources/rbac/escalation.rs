@@ -8,6 +8,10 @@ use crate::resources::value::{keep, same};
 use api_machinery::status::Status;
 use async_trait::async_trait;
 use serde_json::Value;
+use std::time::Duration;
+
+/// Longest wait for the current roles and bindings. Then the request gets 429.
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
 /// Checks a role or binding before it is written.
 pub(super) struct NoEscalation {
@@ -18,6 +22,13 @@ pub(super) struct NoEscalation {
 impl NoEscalation {
     async fn check(&self, cx: &Cx<'_>, registry: &Registry, object: &Value) -> Result<Reservation, Status> {
         if !cx.user.in_group(MASTERS) {
+            // With an old policy, a user could grant again what was just revoked. kube-apiserver reads the store for this check.
+            if tokio::time::timeout(CATCH_UP_MAX, registry.authorizer().catch_up(cx.namespace)).await != Ok(true) {
+                return Err(Status::too_many_requests(
+                    "failed to read the current roles and bindings; try again later",
+                    1,
+                ));
+            }
             // Even a small object can need millions of lookups.
             registry.wait_for_turn(cx.user).await;
         }

@@ -30,6 +30,15 @@ impl Backlog {
         self.changes.is_empty()
     }
 
+    pub(super) fn last_serial(&self) -> u64 {
+        self.last_serial
+    }
+
+    /// True if the namespace has a change with this serial number or an earlier one.
+    pub(super) fn has_up_to(&self, namespace: &str, serial: u64) -> bool {
+        self.changes.range((namespace.to_owned(), 0)..=(namespace.to_owned(), serial)).next().is_some()
+    }
+
     /// `is_new` is true if the object did not exist before this change.
     pub(super) fn set(&mut self, object: &Arc<Stored>, is_new: bool) {
         let change = Change { name: object.name().to_owned(), object: Some(Arc::clone(object)), is_new };
