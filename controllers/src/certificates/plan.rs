@@ -11,6 +11,9 @@ pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kub
 pub(crate) const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
+/// Longest request in PEM that is approved without an administrator. One for RSA with 8,192 bits has about 3 KB. The certificate can be
+/// twice as long, and is stored even above `--max-stored-bytes`.
+pub(crate) const AUTO_APPROVED_BYTES_MAX: usize = 4096;
 /// Longest time for which certificates are valid (kube-controller-manager: `--cluster-signing-duration`).
 const VALID_MAX: SignedDuration = SignedDuration::from_hours(365 * 24);
 const VALID_MIN: SignedDuration = SignedDuration::from_mins(10);
@@ -94,7 +97,10 @@ pub fn step(csr: &CertificateSigningRequest) -> Step {
 
 /// Requests of kubelets for client certificates are approved without an administrator.
 fn approval(csr: &CertificateSigningRequest, request: &Request, usages: &BTreeSet<&str>) -> Step {
-    if csr.spec.signer_name != KUBELET_CLIENT || request.kubelet_client_problem(usages).is_some() {
+    if csr.spec.signer_name != KUBELET_CLIENT
+        || csr.spec.request.0.len() > AUTO_APPROVED_BYTES_MAX
+        || request.kubelet_client_problem(usages).is_some()
+    {
         return Step::Nothing;
     }
     let is_own = csr.spec.username.as_deref() == Some(request.common_name.as_str());

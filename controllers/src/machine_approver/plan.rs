@@ -1,6 +1,6 @@
 //! Recognizes the requests of machines.
 
-use crate::certificates::plan::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING};
+use crate::certificates::plan::{AUTO_APPROVED_BYTES_MAX, CLIENT, KUBELET_CLIENT, KUBELET_SERVING};
 use api_machinery::certificates::{Request, parse_request, request_der};
 use api_machinery::machines;
 use base64::Engine;
@@ -24,6 +24,9 @@ pub(super) enum Step {
 /// The step for a request; `None` if it is decided, or needs another approver.
 pub(super) fn step(csr: &CertificateSigningRequest) -> Option<Step> {
     if csr.status.iter().flat_map(|status| &status.conditions).any(|conditions| !conditions.is_empty()) {
+        return None;
+    }
+    if csr.spec.request.0.len() > AUTO_APPROVED_BYTES_MAX {
         return None;
     }
     let der = request_der(&csr.spec.request.0).ok()?;

@@ -69,3 +69,17 @@ async fn the_name_of_a_request_cannot_change_the_path_of_its_approval() {
     reconcile(&server.client(), &csr).await.unwrap();
     assert_eq!(server.writes(), ["PUT /apis/certificates.k8s.io/v1/certificatesigningrequests/other%3Fa/approval"]);
 }
+
+#[test]
+fn a_padded_request_is_not_approved_automatically() {
+    use crate::certificates::plan as signer;
+    for (padding_bytes, is_approved) in [(2_000, true), (4_000, false)] {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, NODE.0);
+        params.distinguished_name.push(DnType::OrganizationName, NODE.1);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, "x".repeat(padding_bytes));
+        let mut csr = request(TOKEN, KUBELET_CLIENT, NODE, &[]);
+        csr.spec.request.0 = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap().into();
+        assert_eq!([step(&csr).is_some(), signer::step(&csr) != signer::Step::Nothing], [is_approved; 2]);
+    }
+}

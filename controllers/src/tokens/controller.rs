@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, Client, Error};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Accounts reconciled at a time (kube-controller-manager: `--concurrent-serviceaccount-token-syncs`).
@@ -55,7 +55,7 @@ pub(super) struct Controller {
     informers: Arc<Informers>,
     options: Arc<Options>,
     /// Names of deleted Secrets by account, until the account no longer lists them.
-    gone: Mutex<HashMap<Key, Vec<String>>>,
+    pub(super) gone: Mutex<HashMap<Key, Vec<String>>>,
 }
 
 impl Controller {
@@ -138,7 +138,11 @@ impl Controller {
         let changed = ServiceAccount { secrets: Some(kept), ..account.clone() };
         let outcome = accounts.replace(&key.name, &PostParams::default(), &changed).await;
         if outcome.is_err() {
-            self.gone.lock().entry(key.clone()).or_default().extend(gone);
+            // Keeps only the listed names, once each, because the owner of the account can make every update fail.
+            let mut listed: HashSet<&str> =
+                account.secrets.iter().flatten().filter_map(|one| one.name.as_deref()).collect();
+            let pending: Vec<String> = gone.into_iter().filter(|name| listed.remove(name.as_str())).collect();
+            self.gone.lock().entry(key.clone()).or_default().extend(pending);
         }
         match outcome {
             Err(Error::Api(status)) if status.code == 404 => Ok(()),

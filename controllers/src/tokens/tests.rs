@@ -139,3 +139,17 @@ async fn a_secret_with_a_long_account_name_is_reconciled_under_a_short_key() {
     Controller::new(&context).reconcile(&Key::new("a", "x".repeat(512))).await.unwrap();
     assert_eq!(server.writes(), [format!("DELETE {path}")]);
 }
+
+#[tokio::test]
+async fn the_names_of_deleted_secrets_do_not_accumulate_while_updates_fail() {
+    let server = Server::default();
+    server.fail_requests(Some(413));
+    let context = testing::context(&server.client());
+    context.informers.service_accounts.apply(account());
+    let (controller, key) = (Controller::new(&context), Key::new("a", "bot"));
+    for name in ["bot-token", "unlisted", "bot-token"] {
+        controller.gone.lock().entry(key.clone()).or_default().push(name.to_owned());
+        controller.reconcile(&key).await.unwrap_err();
+    }
+    assert_eq!(controller.gone.lock()[&key], ["bot-token"]);
+}
