@@ -16,3 +16,4 @@ mod kinds;
 mod tests;
 
 pub use controller::start;
+pub(crate) use graph::FOREGROUND;

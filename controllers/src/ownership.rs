@@ -112,6 +112,17 @@ where
     Ok(claimed)
 }
 
+/// Fails if a workload would release an object that it is about to create, and so create further ones without end. Validation compares
+/// the selector only with the template, but controllers add labels. kube-controller-manager has no such check.
+pub(crate) async fn check_selected(selector: Option<&LabelSelector>, new: &impl Resource) -> Result<(), kube::Error> {
+    charge_comparison(selector_size(selector)).await;
+    if matches_labels(selector, new.meta().labels.as_ref()) {
+        return Ok(());
+    }
+    let message = "the selector excludes a label that the controller adds, such as a hash or an index";
+    Err(kube::Error::Api(Status::failure(message, "Invalid").with_code(422).boxed()))
+}
+
 /// Reads the owner from the server and fails unless it is the same object and is not being deleted.
 async fn check_live<O>(owner: &O, owners: &Api<O>) -> Result<(), kube::Error>
 where

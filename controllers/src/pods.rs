@@ -4,12 +4,13 @@ use crate::objects::{
     controller_reference, delete_exactly, error_message, ignore_gone_or_changed, is_namespace_terminating, name,
     next_available_seconds, uid,
 };
+use crate::ownership::check_selected;
 use api_client::events::Level;
 use api_client::{Informer, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource};
 use serde::Serialize;
@@ -49,6 +50,7 @@ impl Pods {
     pub(crate) async fn create<O>(
         &self,
         owner: &O,
+        selector: Option<&LabelSelector>,
         key: &Key,
         count: usize,
         build: impl Fn(usize) -> Pod,
@@ -66,7 +68,10 @@ impl Pods {
             let next = count.min(done + batch.min(batch_max));
             let results = join_all((done..next).map(|position| {
                 let (api, parameters, pod) = (&api, &parameters, build(position));
-                async move { api.create(parameters, &pod).await }
+                async move {
+                    check_selected(selector, &pod).await?;
+                    api.create(parameters, &pod).await
+                }
             }))
             .await;
             done = next;

@@ -1,4 +1,4 @@
-//! Delays the replacement of pods that end repeatedly, for example because their node rejects them.
+//! Delays the replacement of objects that end repeatedly, such as pods that their node rejects.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -11,7 +11,7 @@ const DELAY_FIRST: Duration = Duration::from_secs(1);
 /// Keys whose delays are remembered. Above this they are forgotten.
 const KEYS_MAX: usize = 16_384;
 
-/// The delays of one controller. A pod and its replacements have the same key.
+/// The delays of one controller. An object and its replacements have the same key.
 pub(crate) struct Replacements<K> {
     delay_max: Duration,
     /// The time of the last replacement, and the delay before the next one.
@@ -28,7 +28,7 @@ impl<K: Eq + Hash> Replacements<K> {
         let (now, mut last) = (Instant::now(), self.last.lock());
         let next = match last.get(&key).map(|(at, delay)| (now - *at, *delay)) {
             Some((passed, delay)) if passed < delay => return Err(delay - passed),
-            // A pod that ran for longer than that is no longer rejected.
+            // An object that has lasted longer than that begins with the first delay again.
             Some((passed, delay)) if passed < self.delay_max * 2 => (delay * 2).min(self.delay_max),
             _ => DELAY_FIRST,
         };

@@ -213,7 +213,7 @@ impl Controller {
         let set = observed.set;
         let nodes = &plan.create;
         let build = |position: usize| from_template(set, template_for(set, observed.hash, &nodes[position]));
-        let created = self.pods.create(set, key, nodes.len(), build).await;
+        let created = self.pods.create(set, Some(&set.spec.selector), key, nodes.len(), build).await;
         let (mut delete, mut next) = (plan.delete, None);
         for pod in plan.ended {
             let node = super::fit::target(&pod).unwrap_or_default().to_owned();

@@ -301,3 +301,17 @@ fn a_long_percentage_is_not_parsed_for_each_node() {
     let plan = plan::plan(&Observed { set: &set, nodes: &nodes, pods: &[], hash: "h2", now: NOW.parse().unwrap() });
     assert_eq!(plan.create[0], "n0");
 }
+
+#[tokio::test]
+async fn a_set_creates_no_pod_that_it_would_release() {
+    let (path, mut set) = ("/apis/apps/v1/namespaces/a/daemonsets/agent", json!(set(json!({}))));
+    set["spec"]["selector"]["matchExpressions"] =
+        json!([{"key": "controller-revision-hash", "operator": "DoesNotExist"}]);
+    let server = Server::with([(path, set)]);
+    let context = testing::context(&server.client());
+    context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+    context.informers.nodes.apply(Node::clone(&node("n1", "")));
+    let outcome = Controller::new(&context).reconcile(api_client::Key::new("a", "agent")).await;
+    assert!(!server.writes().iter().any(|write| write.ends_with("/pods")));
+    assert!(outcome.unwrap_err().to_string().contains("selector"));
+}

@@ -22,8 +22,8 @@ use std::time::Duration;
 /// Deployments reconciled at a time (kube-controller-manager: `--concurrent-deployment-syncs`).
 const WORKERS: usize = 5;
 const NAME: &str = "deployment-controller";
-/// Hash collisions of one Deployment; a further one is an error with an event. Every new set collides if the selector excludes its
-/// hash, or if the API server or a webhook changes its template. kube-controller-manager then creates sets without end.
+/// Hash collisions of one Deployment; a further one is an error with an event. Every new set collides if the API server or a
+/// webhook changes its template. kube-controller-manager then creates sets without end.
 const COLLISIONS_MAX: i32 = 100;
 
 pub fn start(context: &Context) {
@@ -198,7 +198,11 @@ impl Controller {
     ) -> Result<(), kube::Error> {
         let deployment = &observed.deployment;
         let set_name = name(&set.metadata);
-        match self.sets(deployment).create(&PostParams::default(), set).await {
+        let create = async {
+            ownership::check_selected(Some(&deployment.spec.selector), set).await?;
+            self.sets(deployment).create(&PostParams::default(), set).await
+        };
+        match create.await {
             Ok(created) => {
                 let message = format!("Created new replica set {set_name:?}");
                 let condition =
@@ -360,8 +364,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_deployment_that_does_not_recognize_its_sets_stops_creating_them() {
+        check_failing_creations(json!({"app": "web"}), 3).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deployment_creates_no_set_that_it_would_release() {
+        check_failing_creations(json!({"pod-template-hash": "other"}), 0).await;
+    }
+
+    /// Reconciles a Deployment with this selector, while the templates of its sets are changed as by a webhook.
+    async fn check_failing_creations(labels: serde_json::Value, expected_sets: usize) {
         let path = "/apis/apps/v1/namespaces/a/deployments/web";
-        let labels = json!({"pod-template-hash": "other"});
         let deployment = json!({"metadata": {"name": "web", "namespace": "a"}, "status": {"collisionCount": 98},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
         let server = Server::with([(path, deployment)]);
@@ -371,12 +384,14 @@ mod tests {
         let mut has_failed = false;
         for _ in 0..10 {
             informers.deployments.apply(typed(server.get(path).unwrap()));
-            for (_, set) in sets() {
-                informers.replica_sets.apply(typed(set));
+            for (own, mut set) in sets() {
+                set["spec"]["template"]["metadata"]["labels"]["added"] = json!("");
+                server.put(&own, set);
+                informers.replica_sets.apply(typed(server.get(&own).unwrap()));
             }
             has_failed = controller.reconcile(Key::new("a", "web")).await.is_err();
         }
-        assert_eq!((sets().count(), has_failed), (3, true));
+        assert_eq!((sets().count(), has_failed), (expected_sets, true));
     }
 
     #[tokio::test(start_paused = true)]

@@ -196,7 +196,9 @@ impl Controller {
             Action::Nothing => Ok(()),
             Action::Create(missing) => {
                 let build = |position: usize| missing[position].build(observed);
-                self.pods.create(job, key, missing.len(), build).await
+                self.pods
+                    .create(job, job.spec.as_ref().and_then(|spec| spec.selector.as_ref()), key, missing.len(), build)
+                    .await
             }
             Action::Stop(pods) => self.pods.delete(job, key, pods).await,
             Action::Remove(pods) => {

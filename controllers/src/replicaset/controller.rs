@@ -141,7 +141,7 @@ impl<K: Kind> Controller<K> {
                 }
                 Action::Create(count) => {
                     let build = |_| from_template(owner, set.spec.template.clone().unwrap_or_default());
-                    outcome = self.pods.create(owner, &key, count, build).await;
+                    outcome = self.pods.create(owner, Some(&set.spec.selector), &key, count, build).await;
                     failure = outcome.as_ref().err().map(|error| ("FailedCreate", error_message(error)));
                 }
                 Action::Delete(surplus) => {

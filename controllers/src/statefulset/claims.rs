@@ -1,7 +1,8 @@
 //! Creates the claims of pods from the StatefulSet's templates, and sets their owners.
 
 use super::{identity, retention};
-use crate::objects::{error_message, name};
+use crate::objects::{error_message, name, uid};
+use crate::replacements::Replacements;
 use api_client::events::Level;
 use api_client::{Informer, Recorder};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -10,10 +11,13 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Claims of one pod that may fail in one reconciliation; the others are tried in a later one. A set can have thousands of templates,
 /// and unlike kube-controller-manager this controller has no limit on its requests per second.
 const FAILURES_MAX: usize = 10;
+/// Longest delay before a claim is created again if its template has owners.
+const REPLACE_AFTER_MAX: Duration = Duration::from_secs(60);
 
 /// Message of a failed step, as in its event.
 #[derive(Debug)]
@@ -36,11 +40,13 @@ pub(super) struct Claims {
     client: Client,
     informer: Arc<Informer<PersistentVolumeClaim>>,
     recorder: Recorder,
+    /// By uid of the set and name of the claim.
+    replacements: Replacements<(String, String)>,
 }
 
 impl Claims {
     pub(super) fn new(client: Client, informer: &Arc<Informer<PersistentVolumeClaim>>, recorder: Recorder) -> Self {
-        Self { client, informer: Arc::clone(informer), recorder }
+        Self { client, informer: Arc::clone(informer), recorder, replacements: Replacements::new(REPLACE_AFTER_MAX) }
     }
 
     /// True if a claim of a new pod is about to be deleted together with an earlier pod of that name.
@@ -89,6 +95,12 @@ impl Claims {
         claim: &PersistentVolumeClaim,
     ) -> Result<Option<PersistentVolumeClaim>, String> {
         let (api, own) = (self.api(set), name(&claim.metadata));
+        // If these owners do not exist, the garbage collector deletes each new claim at once.
+        let has_owners = claim.metadata.owner_references.as_ref().is_some_and(|owners| !owners.is_empty());
+        if has_owners && self.replacements.try_begin((uid(&set.metadata).to_owned(), own.to_owned())).is_err() {
+            let existing = api.get_opt(own).await.map_err(|error| error_message(&error))?;
+            return existing.map(Some).ok_or_else(|| format!("waiting before the next attempt to create PVC {own}"));
+        }
         let about = |middle: &str| {
             format!("Create Claim {own} {middle} {} in StatefulSet {}", name(&pod.metadata), name(&set.metadata))
         };

@@ -268,6 +268,8 @@ impl Controller {
         if self.claims.are_stale(set, pod) {
             return Ok(());
         }
+        let selected = ownership::check_selected(Some(&set.spec.selector), pod).await;
+        self.report("Create", set, pod, selected.map_err(Failure::from), false)?;
         if let Err(failure) = self.claims.create_missing(set, pod).await {
             return self.report("Create", set, pod, Err(failure), true);
         }

@@ -2,7 +2,8 @@
 //! `persistentVolumeClaimRetentionPolicy` requires. Pure.
 
 use super::identity::{ordinal, ordinals};
-use crate::objects::{controller_reference, name, uid};
+use crate::garbage_collector::FOREGROUND;
+use crate::objects::{controller_reference, is_terminating, name, uid};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -18,6 +19,9 @@ pub(super) fn owners(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod
     let (own, mut others): (Vec<_>, Vec<_>) =
         references.iter().cloned().partition(|reference| names(reference, set) || names(reference, pod));
     let wanted = if has_conflict(claim, set, pod) { None } else { wanted_owner(set, pod) };
+    // The garbage collector removes a reference to an owner in foreground deletion if the claim has another owner.
+    let collector_would_remove = !others.is_empty() && waits_for_dependents(pod);
+    let wanted = wanted.filter(|owner| !(collector_would_remove && names(owner, pod)));
     let is_right = match (&wanted, own.as_slice()) {
         (None, []) => true,
         (Some(wanted), [own]) => wanted.uid == own.uid && own.controller == Some(true),
@@ -59,6 +63,10 @@ fn wanted_owner(set: &StatefulSet, pod: &Pod) -> Option<OwnerReference> {
         return Some(controller_reference(pod));
     }
     deletes_when_deleted(set).then(|| controller_reference(set))
+}
+
+fn waits_for_dependents(pod: &Pod) -> bool {
+    is_terminating(&pod.metadata) && pod.metadata.finalizers.iter().flatten().any(|name| name == FOREGROUND)
 }
 
 /// True if kind and name of the reference are those of the object.

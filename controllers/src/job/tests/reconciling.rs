@@ -84,8 +84,7 @@ async fn pods_without_a_job_lose_the_finalizer() {
 async fn few_pods_with_a_large_template_are_created_at_a_time() {
     for (bytes, expected) in [(1, 4), (300_000, 3), (600_000, 1)] {
         for mode in ["NonIndexed", "Indexed"] {
-            let template =
-                json!({"metadata": {"annotations": {"note": "x".repeat(bytes)}}, "spec": {"containers": []}});
+            let template = json!({"metadata": {"labels": {"job": "j"}, "annotations": {"note": "x".repeat(bytes)}}, "spec": {"containers": []}});
             let spec = json!({"parallelism": 7, "completions": 7, "completionMode": mode, "template": template});
             let server = Server::with([(JOB, job(spec))]);
             let (client, most) = testing::slow_client(&server);

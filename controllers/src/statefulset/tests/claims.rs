@@ -95,3 +95,27 @@ async fn few_claims_are_tried_if_all_are_rejected() {
     claims.create_missing(&set, &pod("1 new")).await.unwrap();
     assert_eq!(server.writes().len(), 100);
 }
+
+#[test]
+fn an_owner_that_the_garbage_collector_would_remove_is_not_added() {
+    let set = set(json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}));
+    let mut pod = (*pod("3 new terminating")).clone();
+    let shared = claim(&[json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "c", "uid": "c"})]);
+    assert!(owners(&shared, &set, &pod).is_some());
+    pod.metadata.finalizers = Some(vec!["foregroundDeletion".into()]);
+    assert!(owners(&claim(&[]), &set, &pod).is_some());
+    assert_eq!(owners(&shared, &set, &pod), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_collected_claim_is_created_again_with_a_delay() {
+    let metadata = json!({"name": "data", "ownerReferences": [owner("Pod", "gone", "x")]});
+    let (set, server) = (set(json!({"volumeClaimTemplates": [{"metadata": metadata}]})), Server::default());
+    let claims = Claims::new(server.client(), &api_client::Informer::detached(), testing::recorder());
+    for (seconds, writes) in [(0, 1), (0, 0), (1, 1), (1, 0), (1, 1)] {
+        tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+        let outcome = claims.create_missing(&set, &pod("0 new Pending")).await;
+        assert_eq!((server.writes().len(), outcome.is_ok()), (writes, writes == 1));
+        server.remove("/api/v1/namespaces/a/persistentvolumeclaims/data-db-0");
+    }
+}

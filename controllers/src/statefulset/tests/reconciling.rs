@@ -309,3 +309,12 @@ async fn a_pod_that_fails_repeatedly_is_replaced_with_a_growing_delay() {
     assert_eq!(cluster.server.get(&path), None);
     assert!(testing::has_delayed_key(&cluster.controller.queue).await);
 }
+
+#[tokio::test]
+async fn a_pod_that_the_selector_excludes_is_not_created() {
+    let excluded = json!([{"key": "apps.kubernetes.io/pod-index", "operator": "DoesNotExist"}]);
+    let cluster = Cluster::new(&set(json!({"selector": {"matchExpressions": excluded}})));
+    let outcome = cluster.controller.reconcile(Key::new("a", "db")).await;
+    assert_eq!(cluster.server.get(&format!("{PODS}/db-0")), None);
+    assert!(outcome.unwrap_err().0.contains("selector"));
+}
