@@ -141,7 +141,7 @@ pub(crate) async fn charge(
     Ok(Charges { changes, turn: Some(turn) })
 }
 
-/// Avoids decoding the quotas for each Event.
+/// False if the quota has no limit for Events. It searches the JSON, so that no quota is decoded for most Events.
 fn may_count_events(quota: &Stored) -> bool {
     memchr::memmem::find(&quota.stored_json(), b"count/events").is_some()
 }

@@ -43,7 +43,7 @@ pub struct Decision {
 #[derive(Debug, Default)]
 pub struct Authorizer {
     policy: RwLock<Policy>,
-    /// One for each kind of the [`feed::Feed`]; empty without one.
+    /// The barriers of the four RBAC kinds, for [`Self::catch_up`]. Empty if no [`feed::Feed`] updates the policy.
     barriers: RwLock<Arc<[feed::barrier::Barrier]>>,
     nodes: Option<NodeAuthorizer>,
     chain: RwLock<Option<Arc<[Link]>>>,

@@ -48,7 +48,7 @@ pub(super) struct Controller {
     context: Context,
     recorder: Recorder,
     pods: Pods,
-    /// By set and node.
+    /// Delays before pods are replaced, by set and node.
     replacements: Replacements<(Key, String)>,
     pub(super) queue: Queue<Key>,
     sets: Arc<Search<DaemonSet>>,

@@ -40,7 +40,7 @@ pub(super) struct Claims {
     client: Client,
     informer: Arc<Informer<PersistentVolumeClaim>>,
     recorder: Recorder,
-    /// By uid of the set and name of the claim.
+    /// Delays before claims are created again, by uid of the set and name of the claim.
     replacements: Replacements<(String, String)>,
 }
 

@@ -53,7 +53,7 @@ pub(super) struct Controller {
     claims: Claims,
     pod_writes: Writes<Pod>,
     set_writes: Writes<StatefulSet>,
-    /// By uid of the set, its update revision, and ordinal.
+    /// Delays before pods are replaced, by uid of the set, its update revision, and ordinal.
     replacements: Replacements<(String, String, i32)>,
     pub(super) queue: Queue<Key>,
     sets: Arc<Search<StatefulSet>>,
