@@ -5,7 +5,7 @@ use socket2::SockRef;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -69,8 +69,8 @@ pub async fn splice(client: Io, backend: Io) -> io::Result<()> {
 /// # Errors
 /// The connection of the client has failed.
 pub async fn splice_observed(client: Io, backend: Io, stall: &Stall) -> io::Result<()> {
-    let (mut from_client, mut to_client) = tokio::io::split(client);
-    let (mut from_backend, to_backend) = tokio::io::split(backend);
+    let (mut from_client, to_client) = tokio::io::split(client);
+    let (from_backend, to_backend) = tokio::io::split(backend);
     let input = async {
         let (mut to_backend, mut buffer) = (Input::new(to_backend), vec![0; PIECE_BYTES]);
         while let length @ 1.. = from_client.read(&mut buffer).await? {
@@ -80,14 +80,15 @@ pub async fn splice_observed(client: Io, backend: Io, stall: &Stall) -> io::Resu
         }
         Ok(())
     };
-    let output = async {
-        let mut buffer = vec![0; PIECE_BYTES];
-        while let Ok(length @ 1..) = from_backend.read(&mut buffer).await {
-            write(&mut to_client, &buffer[..length]).await?;
-        }
-        to_client.shutdown().await
-    };
-    both(input, output).await
+    both(input, copy_output(from_backend, to_client)).await
+}
+
+pub(crate) async fn copy_output(mut backend: ReadHalf<Io>, mut client: WriteHalf<Io>) -> io::Result<()> {
+    let mut buffer = vec![0; PIECE_BYTES];
+    while let Ok(length @ 1..) = backend.read(&mut buffer).await {
+        write(&mut client, &buffer[..length]).await?;
+    }
+    client.shutdown().await
 }
 
 /// Runs both directions of a session. The input is read beyond the end of the output: if a ping reaches a closed socket, the kernel

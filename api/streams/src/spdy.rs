@@ -1,6 +1,9 @@
 //! The part of SPDY/3.1 that a client of a container runtime needs: it opens streams, and sends and receives their data.
 //!
-//! Kubernetes uses SPDY without flow control. Received headers are skipped, so nothing is ever decompressed.
+//! Kubernetes uses SPDY without flow control. The headers from a runtime are skipped; only [`filter`] reads those of clients.
+
+pub mod filter;
+mod header_blocks;
 
 use crate::relay::PIECE_BYTES;
 use crate::{Io, headers};
@@ -16,8 +19,13 @@ pub const PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-vers
 const CONTROL: u32 = 1 << 31;
 const VERSION: u32 = 3 << 16;
 const SYN_STREAM: u32 = CONTROL | VERSION | 1;
+const RST_STREAM: u32 = CONTROL | VERSION | 3;
+const SETTINGS: u32 = CONTROL | VERSION | 4;
 const PING: u32 = CONTROL | VERSION | 6;
 pub(crate) const GOAWAY: u32 = CONTROL | VERSION | 7;
+const WINDOW_UPDATE: u32 = CONTROL | VERSION | 9;
+/// The fields before the headers in SYN_STREAM: stream, associated stream, priority and credential slot.
+const SYN_FIELDS_BYTES: usize = 10;
 /// In the second word, whose lower three bytes are the length: the sender closes the stream.
 const FIN: u32 = 1 << 24;
 /// The beginning of a zlib stream (RFC 1950).
@@ -34,27 +42,31 @@ pub fn request(protocol: &'static str) -> HeaderMap {
 pub(crate) fn open(streams: impl Iterator<Item = (u32, &'static str)>) -> Vec<u8> {
     let mut frames = Vec::new();
     for (id, stream_type) in streams {
-        let mut headers = 1_u32.to_be_bytes().to_vec();
-        for text in ["streamtype", stream_type] {
-            headers.put_u32(text.len() as u32);
-            headers.put_slice(text.as_bytes());
-        }
-        let mut payload = id.to_be_bytes().to_vec();
-        // Associated stream, priority and credential slot.
-        payload.put_bytes(0, 6);
-        // The headers of all frames form one zlib stream. Each is a stored block, followed by an empty one, which flushes it.
-        if frames.is_empty() {
-            payload.put_slice(&ZLIB_HEAD);
-        }
-        for block in [headers.as_slice(), &[]] {
-            payload.put_u8(0);
-            payload.put_u16_le(block.len() as u16);
-            payload.put_u16_le(!(block.len() as u16));
-            payload.put_slice(block);
-        }
-        frames.extend(frame(SYN_STREAM, 0, &payload));
+        frames.extend(syn_stream(id, 0, &[("streamtype", stream_type.as_bytes())], frames.is_empty()));
     }
     frames
+}
+
+/// The frame that opens a stream. The headers must be shorter than 64 KiB.
+fn syn_stream(id: u32, flags: u32, headers: &[(&str, &[u8])], is_first: bool) -> Vec<u8> {
+    let mut plain = (headers.len() as u32).to_be_bytes().to_vec();
+    for text in headers.iter().flat_map(|(name, value)| [name.as_bytes(), value]) {
+        plain.put_u32(text.len() as u32);
+        plain.put_slice(text);
+    }
+    let mut payload = id.to_be_bytes().to_vec();
+    payload.resize(SYN_FIELDS_BYTES, 0);
+    // The headers of all frames form one zlib stream. Each is a stored block, followed by an empty one, which flushes it.
+    if is_first {
+        payload.put_slice(&ZLIB_HEAD);
+    }
+    for block in [plain.as_slice(), &[]] {
+        payload.put_u8(0);
+        payload.put_u16_le(block.len() as u16);
+        payload.put_u16_le(!(block.len() as u16));
+        payload.put_slice(block);
+    }
+    frame(SYN_STREAM, flags, &payload)
 }
 
 /// A data frame; the data must be shorter than 16 MiB.

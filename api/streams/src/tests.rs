@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
 type Client = WebSocketStream<DuplexStream>;
 
-fn pipe() -> (DuplexStream, Io) {
+pub(crate) fn pipe() -> (DuplexStream, Io) {
     let (near, far) = tokio::io::duplex(1 << 20);
     (near, Box::new(far))
 }

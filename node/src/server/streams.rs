@@ -1,11 +1,11 @@
 //! Serves `/exec`, `/attach` and `/portForward`. The container runtime has an HTTP server for these streams, with a URL for each
-//! request. The agent passes the upgrade to it and then copies bytes, so every protocol of the runtime works.
+//! request. The agent passes the upgrade to it and then copies bytes. Only the SPDY frames of clients are checked.
 
 use super::container_logs::pod_on_node;
 use super::{Backend, Caller};
 use crate::pods::observed::uid;
 use api_streams::client::{self, Reply};
-use api_streams::headers;
+use api_streams::{headers, spdy, splice, websocket};
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::request::Parts;
@@ -61,9 +61,10 @@ async fn serve(
     match tokio::time::timeout(START_TIMEOUT, start).await.map_err(internal)?? {
         Reply::Response(response) => Ok(response.map(Body::new)),
         Reply::Upgraded(headers, runtime) => {
+            let is_websocket = websocket::is_requested(&headers);
             let session = async move {
-                let client = upgraded.await.map_err(std::io::Error::other)?;
-                api_streams::splice(Box::new(TokioIo::new(client)), runtime).await
+                let client = Box::new(TokioIo::new(upgraded.await.map_err(std::io::Error::other)?));
+                if is_websocket { splice(client, runtime).await } else { spdy::filter::run(client, runtime).await }
             };
             *caller.session.lock() = Some(session.boxed());
             Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
