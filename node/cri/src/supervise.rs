@@ -5,6 +5,7 @@
 
 mod cni_state;
 mod config;
+mod memory;
 mod mirrors;
 mod process;
 mod tools;
@@ -27,7 +28,7 @@ const ADDRESSES_FOLDER: &str = "net.addresses";
 const START_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks if containerd responds.
 const START_PERIOD: Duration = Duration::from_millis(100);
-/// Time before the first restart. It doubles with each further one.
+/// Time before the first restart. It doubles with each failed start.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum time before a restart.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -96,20 +97,27 @@ impl Containerd {
 
     /// Runs containerd until the token is cancelled, and restarts it if it ends. Containers keep running.
     pub async fn run(self, token: CancellationToken) {
-        let mut backoff = BACKOFF_MIN;
+        let (client, mut backoff) = (Client::connect(&self.socket()), BACKOFF_MIN);
         process::end_predecessor(&self.directory).await;
         loop {
-            let started = tokio::time::Instant::now();
-            let ended = process::run(&self.tools.containerd, &self.directory, &token).await;
+            let ready = async {
+                while client.version().await.is_err() {
+                    tokio::time::sleep(START_PERIOD).await;
+                }
+                // Only failed starts lengthen the delay, because tenants can crash a running containerd again and again.
+                backoff = BACKOFF_MIN;
+            };
+            let ended =
+                process::run(&self.tools.containerd, &self.directory, ready, memory::growth_bytes_max(), &token).await;
             if token.is_cancelled() {
                 return;
-            }
-            if started.elapsed() > BACKOFF_MAX {
-                backoff = BACKOFF_MIN;
             }
             let log = process::log_file(&self.directory);
             match ended {
                 Ok(status) => tracing::warn!(%status, log = %log.display(), "containerd exited; restarting"),
+                Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                    tracing::error!(%error, log = %log.display(), "containerd exceeded its memory limit; restarting");
+                }
                 Err(error) => tracing::warn!(%error, "failed to start containerd; retrying"),
             }
             tokio::select! {

@@ -1,5 +1,6 @@
 //! Starts and stops the containerd process and limits its log file.
 
+use super::memory;
 use rustix::process::{Pid, Signal, kill_process};
 use std::convert::Infallible;
 use std::fs::{self, File, OpenOptions};
@@ -24,7 +25,15 @@ pub(super) fn log_file(directory: &Path) -> PathBuf {
 }
 
 /// Runs containerd until it ends or the token is cancelled. In the latter case it is stopped.
-pub(super) async fn run(program: &Path, directory: &Path, token: &CancellationToken) -> io::Result<ExitStatus> {
+///
+/// If it exceeds its [`memory`] limit, it is killed, and the error has the kind `OutOfMemory`.
+pub(super) async fn run(
+    program: &Path,
+    directory: &Path,
+    ready: impl Future<Output = ()>,
+    growth_bytes_max: u64,
+    token: &CancellationToken,
+) -> io::Result<ExitStatus> {
     let log = open_log(directory)?;
     let mut child = Command::from(crate::child::command(program))
         .arg("--config")
@@ -38,12 +47,15 @@ pub(super) async fn run(program: &Path, directory: &Path, token: &CancellationTo
         // Otherwise the database would stay locked for the next containerd. Containers are not affected.
         .kill_on_drop(true)
         .spawn()?;
-    if let Some(pid) = child.id() {
-        fs::write(pid_file(directory), pid.to_string())?;
-    }
+    let pid = child.id().expect("nothing has waited for the child");
+    fs::write(pid_file(directory), pid.to_string())?;
     tokio::select! {
         status = child.wait() => status,
         () = token.cancelled() => stop(&mut child).await,
+        bytes = memory::until_exceeded(pid, ready, growth_bytes_max) => {
+            child.kill().await?;
+            Err(io::Error::new(io::ErrorKind::OutOfMemory, format!("it grew by more than {} MiB", bytes >> 20)))
+        }
         never = keep_log_short(log_file(directory)) => match never {},
     }
 }
@@ -154,5 +166,20 @@ mod tests {
         fs::create_dir(path.with_extension("log.1")).unwrap();
         assert!(cut_log(&path, 9).is_err());
         assert_eq!(fs::metadata(&path).unwrap().len(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_runtime_above_its_memory_limit_is_killed() {
+        let folder = tempfile::tempdir().unwrap();
+        // A shell writes the script, to avoid ETXTBSY.
+        let script = r"printf '#!/bin/sh\nfor i in $(seq 100); do kept=$kept$(seq 200000); sleep 0.1; done' >runtime; chmod +x runtime";
+        assert!(Command::new("sh").args(["-c", script]).current_dir(folder.path()).status().await.unwrap().success());
+        let (program, token) = (folder.path().join("runtime"), CancellationToken::new());
+        for (start, limit) in [(Duration::ZERO, "2 MiB"), (Duration::MAX, "8 MiB")] {
+            let error = run(&program, folder.path(), tokio::time::sleep(start), 2 << 20, &token).await.unwrap_err();
+            assert!(error.kind() == io::ErrorKind::OutOfMemory && error.to_string().ends_with(limit), "{error}");
+            let pid = fs::read_to_string(pid_file(folder.path())).unwrap();
+            assert!(!Path::new("/proc").join(pid).exists());
+        }
     }
 }
