@@ -110,6 +110,8 @@ const SCENARIOS: &[Scenario] = &[
     ("restart with a file of a volume", restarts::a_container_that_mounts_a_single_file_is_restarted),
     ("huge termination message", attacks::a_huge_termination_message_is_cut),
     ("folder name that is not UTF-8", attacks::a_folder_name_that_is_not_utf_8_does_not_block_other_pods),
+    ("forged SPDY frame", attacks::a_forged_spdy_frame_does_not_reach_the_runtime),
+    ("files that the runtime mounts", attacks::files_that_the_runtime_mounts_count_for_the_storage_limit),
     ("links in a mount path", attacks::links_in_a_mount_path_do_not_make_a_volume_writable),
     ("forced deletion", updates::a_forced_deletion_removes_the_pod_immediately_and_then_its_container),
 ];

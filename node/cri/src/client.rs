@@ -7,6 +7,7 @@ mod convert;
 mod exec;
 mod frames;
 mod images;
+mod pins;
 mod sources;
 mod watch;
 
@@ -42,6 +43,8 @@ const SANDBOX_TIMEOUT: Duration = Duration::from_secs(4 * 60);
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Message of Go's context when a time limit is over.
 const EXPIRED: &str = "context deadline exceeded";
+/// Time before a rejected stop of a container is repeated.
+const STOP_RETRY: Duration = Duration::from_secs(2);
 /// Time limit for pulling an image. After it, the pull counts as failed and is retried later.
 const PULL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Maximum size of a response; a larger one fails the call (kubelet: `maxMsgSize`).
@@ -61,6 +64,7 @@ pub struct Client {
     importer: Option<Importer>,
     /// Locked while the image of sandboxes is imported again.
     pause_import: Arc<tokio::sync::Mutex<()>>,
+    pin_locks: Arc<pins::Locks>,
     restricts_sources: bool,
 }
 
@@ -86,6 +90,7 @@ impl Client {
             listed_at: Arc::new(Mutex::new(Instant::now())),
             importer: None,
             pause_import: Arc::default(),
+            pin_locks: Arc::default(),
             restricts_sources: false,
         }
     }
@@ -207,6 +212,7 @@ impl Runtime for Client {
                 .await
                 .map_err(|_| error(Status::deadline_exceeded(EXPIRED)))??;
         }
+        self.pin(PAUSE_IMAGE).await?;
         let request = proto::RunPodSandboxRequest {
             config: Some(convert::sandbox_config(config)),
             runtime_handler: config.runtime_handler.clone(),
@@ -260,6 +266,7 @@ impl Runtime for Client {
                 self.filter_frames(sandbox).await?;
             }
         }
+        self.pin(&config.image).await?;
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(convert::container_config(config, pod)),
@@ -276,11 +283,19 @@ impl Runtime for Client {
     }
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
-        let grace = grace.min(CALL_TIMEOUT_MAX);
-        let request = proto::StopContainerRequest { container_id: id.to_owned(), timeout: seconds(grace) };
-        ignore_not_found(
-            call(request, CALL_TIMEOUT + grace, async |call| self.runtime().stop_container(call).await).await,
-        )
+        let deadline = Instant::now() + grace.min(CALL_TIMEOUT_MAX);
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let request = proto::StopContainerRequest { container_id: id.to_owned(), timeout: seconds(left) };
+            match call(request, CALL_TIMEOUT + left, async |call| self.runtime().stop_container(call).await).await {
+                // With an invalid stop signal in the image, only the last attempt succeeds: it has no grace period and sends SIGKILL.
+                Err(error) if error.kind == ErrorKind::Other && !left.is_zero() => {
+                    tracing::debug!(container = id, %error, "failed to stop a container; retrying");
+                    tokio::time::sleep_until(deadline.min(Instant::now() + STOP_RETRY)).await;
+                }
+                response => return ignore_not_found(response),
+            }
+        }
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
@@ -347,6 +362,14 @@ impl Runtime for Client {
         })
     }
 
+    fn mounted_folders(&self, container: &ContainerStatus) -> Option<MountedFolders> {
+        let root = self.importer.as_ref()?.root().join("io.containerd.grpc.v1.cri");
+        Some(MountedFolders {
+            sandbox: root.join("sandboxes").join(&container.sandbox_id),
+            volumes: root.join("containers").join(&container.id).join("volumes"),
+        })
+    }
+
     async fn reopen_container_log(&self, id: &str) -> Result<()> {
         let request = proto::ReopenContainerLogRequest { container_id: id.to_owned() };
         call(request, CALL_TIMEOUT, async |call| self.runtime().reopen_container_log(call).await).await.map(drop)
@@ -366,6 +389,10 @@ impl Runtime for Client {
         if let Ok(None) = self.status_or_remove(&response.image_ref).await {
             let message = "the image was removed after the pull; its user name or other metadata may be too large";
             return Err(Error::new(ErrorKind::Other, message));
+        }
+        // Pin now: a later pull can point the image's names to other content.
+        if let Err(error) = self.pin(&response.image_ref).await {
+            tracing::warn!(image, %error, "failed to pin a pulled image; retrying before its first container");
         }
         // With `imagePullPolicy: Always`, most pulls unpack nothing.
         if let Some(importer) = &self.importer
@@ -421,7 +448,9 @@ impl Runtime for Client {
 
     async fn mount_image(&self, id: &str, target: &Path) -> Result<bool> {
         let Some(importer) = &self.importer else { return Ok(false) };
-        importer.mount(id, target).await.map(|()| true)
+        // Any pull can point the ID to a manifest that `ctr` rejects.
+        self.pin(id).await?;
+        importer.mount(self.find_pin(id).await?.as_deref().unwrap_or(id), target).await.map(|()| true)
     }
 
     async fn unmount_image(&self, target: &Path) -> Result<()> {

@@ -193,8 +193,13 @@ impl Importer {
     /// The command that syncs the file system of images. Unlike a system call, it occupies no thread while the disk is slow.
     fn sync_command(&self) -> Command {
         let mut command = Command::from(crate::child::command("sync"));
-        command.arg("-f").arg(self.socket.with_file_name("root"));
+        command.arg("-f").arg(self.root());
         command
+    }
+
+    /// The folder with the images and containers of containerd.
+    pub(crate) fn root(&self) -> PathBuf {
+        self.socket.with_file_name("root")
     }
 
     /// Creates and imports the image of sandboxes.

@@ -87,6 +87,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
     /// Returns the usage of the writable layer of a container.
     async fn writable_layer(&self, id: &str) -> Result<LayerUsage>;
+    /// `None` if the layout of the runtime's files is unknown.
+    fn mounted_folders(&self, _container: &ContainerStatus) -> Option<MountedFolders> {
+        None
+    }
     /// Returns the log of a container, in the CRI log format. Only for runtimes that write no log files.
     async fn log(&self, id: &str) -> Result<String>;
     /// Makes the runtime open a new log file after the log of a running container was renamed.

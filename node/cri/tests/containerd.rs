@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
+#[path = "containerd/hostile_images.rs"]
+mod hostile_images;
+
 use node_cri::image::{ImageSource, Importer, PAUSE_IMAGE};
 use node_cri::supervise::{BRIDGE, Bridge, Containerd, Settings, Tools};
 use node_cri::{
@@ -164,6 +167,12 @@ async fn scenario(directory: &Path) {
     let client = client.supervised(importer.clone());
     a_removed_pause_image_is_imported_again(&client, &pod).await;
     images_with_huge_user_names_are_removed(&client, &importer).await;
+    an_image_that_is_imported_over_a_tag_can_be_used(&client, &importer, &pod, image).await;
+    hostile_images::the_folder_of_a_volume_in_an_image_is_known(&client, &pod).await;
+    hostile_images::an_invalid_stop_signal_does_not_keep_a_container_running(&client, &pod).await;
+    hostile_images::a_failed_pull_does_not_block_an_image_without_a_pin(&client, &pod, directory).await;
+    hostile_images::a_forged_manifest_does_not_block_an_image_volume(&client, directory).await;
+    hostile_images::a_moved_tag_does_not_replace_the_files_of_another_image(&client, &pod, directory).await;
     stop.cancel();
     runtime.await.unwrap();
 }
@@ -172,8 +181,26 @@ async fn a_removed_pause_image_is_imported_again(client: &Client, pod: &SandboxC
     client.remove_image(PAUSE_IMAGE).await.unwrap();
     assert!(client.image_status(PAUSE_IMAGE).await.unwrap().is_none());
     let sandbox = client.run_pod_sandbox(pod).await.unwrap();
-    client.stop_pod_sandbox(&sandbox).await.unwrap();
-    client.remove_pod_sandbox(&sandbox).await.unwrap();
+    remove_sandbox(client, &sandbox).await;
+}
+
+async fn an_image_that_is_imported_over_a_tag_can_be_used(
+    client: &Client,
+    importer: &Importer,
+    pod: &SandboxConfig,
+    mut image: ImageSource,
+) {
+    let old = client.image_status(&image.name).await.unwrap().unwrap();
+    image.env.push("VERSION=2".to_owned());
+    importer.import(&image.archive().unwrap()).await.unwrap();
+    let new = until(|| async { client.image_status(&image.name).await.unwrap().filter(|new| new.id != old.id) })
+        .await
+        .unwrap();
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    let config = ContainerConfig { name: "new".to_owned(), image: new.id.clone(), ..ContainerConfig::default() };
+    let id = client.create_container(&sandbox, &config, pod).await.unwrap();
+    assert_eq!(client.container_status(&id).await.unwrap().image_ref, new.id);
+    remove_sandbox(client, &sandbox).await;
 }
 
 async fn images_with_huge_user_names_are_removed(client: &Client, importer: &Importer) {
@@ -279,8 +306,7 @@ async fn a_host_port_does_not_take_over_the_dns_addresses(client: &Client, templ
         let target = SocketAddr::new(address.parse().unwrap(), 53);
         assert_eq!(TcpStream::connect_timeout(&target, Duration::from_secs(5)).is_ok(), stays, "{address}");
     }
-    client.stop_pod_sandbox(&sandbox).await.unwrap();
-    client.remove_pod_sandbox(&sandbox).await.unwrap();
+    remove_sandbox(client, &sandbox).await;
 }
 
 async fn stopped_sandboxes_do_not_block_the_periodic_list(client: &Client, template: &SandboxConfig) {
@@ -319,6 +345,11 @@ async fn start(directory: &Path) -> (Client, tokio::task::JoinHandle<()>, Cancel
     };
     containerd.ready(&client).await.unwrap();
     (client, running, stop)
+}
+
+async fn remove_sandbox(client: &Client, id: &str) {
+    client.stop_pod_sandbox(id).await.unwrap();
+    client.remove_pod_sandbox(id).await.unwrap();
 }
 
 fn namespace_of_pod(directory: &Path) -> PathBuf {

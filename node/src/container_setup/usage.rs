@@ -15,7 +15,7 @@ const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 /// Storage usage of a pod in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Hosts file and termination messages.
+    /// Hosts file, termination messages, and the files that the runtime mounts.
     pub files: u64,
     /// The emptyDir volumes, by name.
     pub volumes: BTreeMap<String, u64>,
@@ -23,7 +23,7 @@ pub struct Usage {
     pub containers: BTreeMap<String, u64>,
     /// The writable layers alone.
     pub layers: BTreeMap<String, u64>,
-    /// Number of files and folders in the writable layers and the emptyDir volumes.
+    /// Number of files and folders in the writable layers, the emptyDir volumes and the mounts of the runtime.
     pub inodes: u64,
     /// Those in the writable layers alone.
     pub layer_inodes: u64,

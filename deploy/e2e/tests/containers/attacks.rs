@@ -3,6 +3,8 @@
 use crate::cluster::{Cluster, IMAGE, pod};
 use anyhow::{Context, Result, ensure};
 use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 fn script(name: &str, script: &str, further: &str) -> String {
@@ -69,4 +71,35 @@ pub(crate) fn links_in_a_mount_path_do_not_make_a_volume_writable(cluster: &Clus
     let files = cluster.until_some("kubectl logs links -c c", |out| (!out.is_empty()).then(|| out.to_owned()))?;
     ensure!(files == "ca.crt\n", "{files}");
     cluster.shell("kubectl delete pod links --now").map(drop)
+}
+
+/// containerd 1.6 allocates 48 GiB for this SPDY frame.
+pub(crate) fn a_forged_spdy_frame_does_not_reach_the_runtime(cluster: &Cluster) -> Result<()> {
+    const SETTINGS: [u8; 12] = [0x80, 3, 0, 4, 0, 0, 0, 4, 0xff, 0xff, 0xff, 0xff];
+    const PING: [u8; 12] = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
+    cluster.apply(&script("forwarded", "echo runs; busybox sleep 600", ""))?;
+    cluster.until("kubectl logs forwarded", "runs\n")?;
+    let socket = cluster.path("proxy.socket");
+    let proxy =
+        cluster.shell(&format!("timeout 120 kubectl proxy -u {} >/dev/null 2>&1 & echo $!", socket.display()))?;
+    let mut stream = cluster.until_some("true", |_| UnixStream::connect(&socket).ok())?;
+    stream.write_all(
+        b"POST /api/v1/namespaces/default/pods/forwarded/portforward HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\n\
+        Upgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: portforward.k8s.io\r\n\r\n",
+    )?;
+    let (mut reader, mut head, mut reply) = (BufReader::new(stream.try_clone()?), String::new(), [0; 12]);
+    while reader.read_line(&mut head)? > "\r\n".len() {}
+    ensure!(head.starts_with("HTTP/1.1 101"), "{head}");
+    stream.write_all(&[SETTINGS, PING].concat())?;
+    reader.read_exact(&mut reply).context("the runtime does not respond to a ping")?;
+    ensure!(reply == PING, "{reply:?}");
+    cluster.shell(&format!("kill {}; kubectl delete pod forwarded --now", proxy.trim())).map(drop)
+}
+
+/// containerd mounts `/etc/hostname` from outside of the container's writable layer.
+pub(crate) fn files_that_the_runtime_mounts_count_for_the_storage_limit(cluster: &Cluster) -> Result<()> {
+    let limit = "    resources: {limits: {ephemeral-storage: 1Mi}}";
+    cluster.apply(&script("hostname", "busybox head -c 3000000 /dev/zero >/etc/hostname; busybox sleep 600", limit))?;
+    cluster.until("kubectl get pod hostname -o jsonpath='{.status.reason}'", "Evicted")?;
+    cluster.shell("kubectl delete pod hostname --now").map(drop)
 }

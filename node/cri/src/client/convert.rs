@@ -1,6 +1,6 @@
 //! Converts between the types of this crate and the messages of CRI.
 
-use super::proto;
+use super::{pins, proto};
 use crate::types::*;
 use jiff::Timestamp;
 use std::path::Path;
@@ -29,6 +29,11 @@ const MASKED_PATHS: [&str; 12] = [
 static THROTTLE_PATHS: LazyLock<Vec<String>> = LazyLock::new(|| throttle_paths(Path::new("/sys/devices/system/cpu")));
 /// Paths that containers cannot write (kubelet: `defaultReadonlyPaths`).
 const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+/// containerd copies the labels of an image to its containers. With this one, its restart plugin would run a program of the host that
+/// another label names. An empty value overrides that of the image.
+const LABEL_RESTART: &str = "containerd.io/restart.status";
+/// A manifest can claim any size for a layer that the node has already. Above 63 bits, the API server would reject the node's status.
+const IMAGE_BYTES_MAX: u64 = 1 << 40;
 /// Default user and group of a sandbox's process, as in Kubernetes' pause image. The built-in image has no user, because pods also run
 /// its busybox as root.
 const SANDBOX_USER_ID: i64 = 65_535;
@@ -127,6 +132,7 @@ pub(super) fn unambiguous_image_name(image: &str) -> String {
 pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) -> proto::ContainerConfig {
     let mut labels = config.labels.clone();
     labels.insert(LABEL_POD_UID.to_owned(), pod.uid.clone());
+    labels.insert(LABEL_RESTART.to_owned(), String::new());
     let env = |(key, value): &(String, String)| proto::KeyValue { key: key.clone(), value: value.clone() };
     proto::ContainerConfig {
         metadata: Some(proto::ContainerMetadata { name: config.name.clone(), attempt: config.attempt }),
@@ -347,7 +353,7 @@ pub(super) fn container_status(sandbox_id: String, status: proto::ContainerStatu
         reason: status.reason,
         message: status.message[..status.message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned(),
         image: status.image.unwrap_or_default().image,
-        image_ref: status.image_ref,
+        image_ref: pins::reference_without_pin(&status.image_ref).unwrap_or(status.image_ref),
         log_path: status.log_path,
         user: status.user.and_then(|user| user.linux).map(|user| User {
             uid: user.uid,
@@ -363,8 +369,8 @@ pub(super) fn image(image: proto::Image) -> Image {
     Image {
         id: image.id,
         tags: image.repo_tags,
-        digests: image.repo_digests,
-        size_bytes: image.size,
+        digests: pins::without_pins(image.repo_digests),
+        size_bytes: image.size.min(IMAGE_BYTES_MAX),
         uid: image.uid.map(|uid| uid.value),
         username: image.username,
         pinned: image.pinned,
@@ -485,7 +491,9 @@ mod tests {
     fn containers_have_a_label_with_the_pod_uid_and_masked_paths() {
         let pod = SandboxConfig { uid: "u".into(), ..SandboxConfig::default() };
         let config = container_config(&ContainerConfig::default(), &pod);
-        assert_eq!(config.labels, selector(Some("u")));
+        let mut labels = selector(Some("u"));
+        labels.insert(LABEL_RESTART.to_owned(), String::new());
+        assert_eq!(config.labels, labels);
         let context = config.linux.unwrap().security_context.unwrap();
         assert!(context.masked_paths.contains(&"/proc/kcore".to_owned()));
         let unmasked = Security { unmasked_proc: true, ..Security::default() };
@@ -537,5 +545,16 @@ mod tests {
         let status = runtime_status(proto::StatusResponse { status, ..Default::default() });
         assert_eq!((status.runtime_ready, status.network_ready), (true, false));
         assert_eq!(status.message, "NetworkReady=false reason:Why message:no cni");
+    }
+
+    #[test]
+    fn a_forged_size_of_an_image_fits_into_the_status_of_a_node() {
+        assert!(i64::try_from(image(proto::Image { size: u64::MAX, ..Default::default() }).size_bytes).is_ok());
+    }
+
+    #[test]
+    fn the_labels_of_an_image_cannot_turn_on_the_restart_plugin() {
+        let sent = container_config(&ContainerConfig::default(), &SandboxConfig::default());
+        assert_eq!(sent.labels.get("containerd.io/restart.status").map(String::as_str), Some(""));
     }
 }

@@ -13,15 +13,19 @@ impl Client {
     /// `None` also if the image was too large and has been removed.
     pub(super) async fn status_or_remove(&self, name: &str) -> Result<Option<Image>> {
         let name = convert::unambiguous_image_name(name);
-        let request = proto::ImageStatusRequest { image: Some(convert::image_spec(&name)), verbose: false };
-        let response = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await;
-        match response.map(|response| response.image.map(convert::image)) {
+        match self.raw_status(&name).await.map(|image| image.map(convert::image)) {
             Ok(Some(image)) if image.username.len() > USER_NAME_BYTES_MAX => {}
             Err(error) if error.kind == ErrorKind::TooLarge => {}
             outcome => return outcome,
         }
         tracing::warn!(image = name, "removing an image whose metadata is too large");
         self.remove_image(&name).await.map(|()| None)
+    }
+
+    /// The status as the runtime reports it, including [pins](super::pins).
+    pub(super) async fn raw_status(&self, name: &str) -> Result<Option<proto::Image>> {
+        let request = proto::ImageStatusRequest { image: Some(convert::image_spec(name)), verbose: false };
+        Ok(call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await?.image)
     }
 
     pub(super) async fn read_images(&self) -> Result<Vec<Image>> {

@@ -1,4 +1,4 @@
-//! Mounts and lists images with `ctr`. containerd supports the image volumes of CRI only since version 2.1.
+//! Mounts, tags and lists images with `ctr`. containerd supports the image volumes of CRI only since version 2.1.
 
 use super::{Importer, NAMESPACE};
 use crate::runtime::{Error, ErrorKind, Result};
@@ -20,6 +20,16 @@ impl Importer {
 
     pub(crate) async fn unmount(&self, target: &Path) -> Result<()> {
         self.run_ctr(&["images", "unmount", "--rm", &target.to_string_lossy()]).await.map(drop)
+    }
+
+    /// Gives an image a further name. CRI lists it shortly afterwards.
+    pub(crate) async fn tag(&self, image: &str, name: &str) -> Result<()> {
+        self.run_ctr(&["images", "tag", "--force", image, name]).await.map(drop)
+    }
+
+    /// Removes the label of CRI from an image. CRI then treats it as new, and shortly afterwards stores its ID as a further name.
+    pub(crate) async fn add_id_as_name(&self, image: &str) -> Result<()> {
+        self.run_ctr(&["images", "label", image, "io.cri-containerd.image="]).await.map(drop)
     }
 
     /// The IDs of all images. CRI stores each of them as a further name of its image.

@@ -10,7 +10,7 @@ use crate::pods::observed::{Observed, reported, uid};
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::Runtime;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +27,12 @@ struct Folders {
     volumes: Vec<(String, PathBuf)>,
     logs: PathBuf,
     files: [PathBuf; 2],
+    /// See [`node_cri::MountedFolders`].
+    of_runtime: BTreeSet<PathBuf>,
 }
 
 impl Folders {
-    fn of(setup: &ContainerSetup, pod: &Pod) -> Self {
+    fn of(setup: &ContainerSetup, pod: &Pod, of_runtime: BTreeSet<PathBuf>) -> Self {
         let root = &setup.settings().root;
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         let empty_dirs = volumes.filter(|volume| volume.empty_dir.is_some());
@@ -40,6 +42,7 @@ impl Folders {
                 .collect(),
             logs: setup.settings().logs().path(&folders::name(pod)),
             files: [HOSTS_FILE, TERMINATION_FOLDER].map(|name| pod_folder(root, uid(pod)).join(name)),
+            of_runtime,
         }
     }
 }
@@ -52,8 +55,10 @@ impl ContainerSetup {
         listed.sort_by_key(|one| (one.attempt, one.created_at));
         let mut ids: BTreeMap<String, String> =
             reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
+        let mounted = listed.iter().filter_map(|one| runtime.mounted_folders(one));
+        let of_runtime = mounted.flat_map(|folders| [folders.sandbox, folders.volumes]).collect();
         ids.extend(listed.into_iter().map(|one| (one.name, one.id)));
-        self.measure(Folders::of(self, pod), Vec::from_iter(ids), Arc::clone(runtime)).await.0
+        self.measure(Folders::of(self, pod, of_runtime), Vec::from_iter(ids), Arc::clone(runtime)).await.0
     }
 
     /// Measures a pod with its running containers. Also returns the duration of the measurement.
@@ -64,7 +69,9 @@ impl ContainerSetup {
         runtime: &Arc<dyn Runtime>,
     ) -> (Usage, Duration) {
         let containers = observed.running().map(|one| (one.name.clone(), one.id.clone())).collect();
-        self.measure(Folders::of(self, pod), containers, Arc::clone(runtime)).await
+        // This result is compared with the limits. As with the kubelet, a `VOLUME` does not count: databases keep their data there.
+        let of_runtime = observed.running().filter_map(|one| Some(runtime.mounted_folders(one)?.sandbox)).collect();
+        self.measure(Folders::of(self, pod, of_runtime), containers, Arc::clone(runtime)).await
     }
 
     /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
@@ -99,6 +106,9 @@ impl ContainerSetup {
                 usage.volumes.insert(name.clone(), bytes);
             }
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));
+            for folder in &folders.of_runtime {
+                usage.files += walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1);
+            }
             usage
         });
         (measured.await.unwrap_or_default(), began.elapsed())

@@ -1,0 +1,138 @@
+//! Gives each image a name that no pull can change, so that its ID determines the files of a container.
+//!
+//! containerd takes these files from the current target of the image's first name. A tenant can add a tag of their own registry to any
+//! public image, and then move that tag to other content with a pull that fails half way. The tag stays the first name.
+//!
+//! A *pin* is a name with both a tag and a digest. Such names are sorted first, and a pull never creates one.
+//! Users of the [`Client`] do not see pins. They are removed with their image, and are unrelated to the CRI field `pinned`.
+
+use super::{Client, proto};
+use crate::image::Importer;
+use crate::runtime::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Beginning of a pin's tag. The digits of the image's ID follow.
+const TAG_PREFIX: &str = ":raftsman-pin-";
+/// Repository in the pin of an image that has no digest, such as an imported one. Its ID takes the place of the digest.
+const NO_REPOSITORY: &str = "raftsman.local/pin@";
+/// Time after which no further attempt to add a pin begins.
+const ATTEMPTS_TIME_MAX: Duration = Duration::from_secs(20);
+/// Longest wait of one attempt until CRI lists the pin.
+const LISTING_MAX: Duration = Duration::from_secs(2);
+const LISTING_PERIOD: Duration = Duration::from_millis(20);
+/// Time that CRI gets to repair the names of an image.
+const REPAIR_PAUSE: Duration = Duration::from_millis(200);
+
+/// One lock per image ID. `ctr` replaces a name by deleting it first, so a second call could remove a pin that is in use.
+#[derive(Debug, Default)]
+pub(super) struct Locks(Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
+
+impl Locks {
+    fn of(&self, id: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.0.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(id.to_owned()).or_default())
+    }
+}
+
+impl Client {
+    /// Adds a pin to an image of the agent's own containerd, unless it has one. After an error the image must not be used.
+    pub(super) async fn pin(&self, name: &str) -> Result<()> {
+        let Some(importer) = &self.importer else { return Ok(()) };
+        let image = self.existing_image(name).await?;
+        let _lock = self.pin_locks.of(&image.id).lock_owned().await;
+        let deadline = Instant::now() + ATTEMPTS_TIME_MAX;
+        let mut names = image.repo_tags.iter().chain(&image.repo_digests).cycle();
+        while self.find_pin(&image.id).await?.is_none() {
+            let Err(error) = self.add_pin(importer, &image).await else { break };
+            // Let CRI register the ID as a name again. It is missing after an import over an existing tag, and a failed pull can point it
+            // to an incomplete index.
+            let Some(other) = names.next().filter(|_| Instant::now() < deadline) else { return Err(error) };
+            if let Err(error) = importer.add_id_as_name(other).await {
+                tracing::debug!(%error, "failed to repair the names of an image; trying its next name");
+            }
+            tokio::time::sleep(REPAIR_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    async fn add_pin(&self, importer: &Importer, image: &proto::Image) -> Result<()> {
+        // Of all names, only the ID never leads to the files of another image.
+        importer.tag(&image.id, &pin_for(image)).await?;
+        let deadline = Instant::now() + LISTING_MAX;
+        while self.find_pin(&image.id).await?.is_none() {
+            if Instant::now() >= deadline {
+                let message =
+                    format!("containerd does not list a new name of the image {}; pull or import it again", image.id);
+                return Err(Error::new(ErrorKind::Other, message));
+            }
+            tokio::time::sleep(LISTING_PERIOD).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn find_pin(&self, id: &str) -> Result<Option<String>> {
+        Ok(self.existing_image(id).await?.repo_digests.into_iter().find(|name| is_pin(name)))
+    }
+
+    async fn existing_image(&self, name: &str) -> Result<proto::Image> {
+        self.raw_status(name)
+            .await?
+            .ok_or_else(|| Error::new(ErrorKind::NotFound, format!("image {name:?}: not found")))
+    }
+}
+
+/// Replaces the pin among the digests of an image by the reference that its containers report, if that is missing.
+/// The garbage collection compares both.
+pub(super) fn without_pins(mut digests: Vec<String>) -> Vec<String> {
+    let reported = digests.iter().find_map(|name| reference_without_pin(name));
+    digests.retain(|name| !is_pin(name));
+    let missing = reported.filter(|name| name.contains('@') && !digests.contains(name));
+    digests.extend(missing);
+    digests
+}
+
+fn is_pin(name: &str) -> bool {
+    reference_without_pin(name).is_some()
+}
+
+/// The reference that the status of a container would have without this pin. `None` if the name is no pin.
+pub(super) fn reference_without_pin(name: &str) -> Option<String> {
+    let (tagged, digest) = name.split_once('@')?;
+    let reference = format!("{}@{digest}", tagged.split_once(TAG_PREFIX)?.0);
+    Some(reference.trim_start_matches(NO_REPOSITORY).to_owned())
+}
+
+fn pin_for(image: &proto::Image) -> String {
+    let reference = image.repo_digests.first().cloned().unwrap_or_else(|| format!("{NO_REPOSITORY}{}", image.id));
+    let (name, digest) = reference.split_once('@').unwrap_or_default();
+    // An imported name can have a tag already. A colon before a slash belongs to a port.
+    let repository =
+        name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository);
+    let digits = image.id.rsplit(':').next().unwrap_or_default();
+    format!("{repository}{TAG_PREFIX}{digits:.64}@{digest}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pin_keeps_the_reference_for_the_status_of_containers() {
+        for (digest, pin, reported) in [
+            (None, "raftsman.local/pin:raftsman-pin-1@sha256:1", "sha256:1"),
+            (Some("host:5000/a@sha256:2"), "host:5000/a:raftsman-pin-1@sha256:2", "host:5000/a@sha256:2"),
+            (Some("host/a:v1@sha256:2"), "host/a:raftsman-pin-1@sha256:2", "host/a@sha256:2"),
+        ] {
+            let repo_digests = Vec::from_iter(digest.map(str::to_owned));
+            assert_eq!(pin_for(&proto::Image { id: "sha256:1".to_owned(), repo_digests, ..Default::default() }), pin);
+            assert_eq!(reference_without_pin(pin).as_deref(), Some(reported));
+            assert!(!is_pin(reported));
+            assert_eq!(without_pins(vec![pin.to_owned()]), Vec::from_iter(digest.map(|_| reported)));
+        }
+    }
+}

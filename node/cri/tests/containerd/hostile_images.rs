@@ -1,0 +1,199 @@
+//! Images from the registry of an attacker.
+
+use super::remove_sandbox;
+use node_cri::image::{PAUSE_IMAGE, tar};
+use node_cri::{Client, ContainerConfig, ContainerState, Runtime, SandboxConfig};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) async fn the_folder_of_a_volume_in_an_image_is_known(client: &Client, pod: &SandboxConfig) {
+    let (registry, sandbox) = (Registry::start(), client.run_pod_sandbox(pod).await.unwrap());
+    let image = client.pull_image(&registry.tag("volume", &registry.image("", "TERM")), None).await.unwrap();
+    let id = run(client, &sandbox, pod, "volume", image).await;
+    client.exec_sync(&id, &["/bin/busybox", "touch", "/data/file"].map(str::to_owned), super::STEP_MAX).await.unwrap();
+    let folders = client.mounted_folders(&client.container_status(&id).await.unwrap()).unwrap();
+    assert!(std::fs::read_dir(folders.volumes).unwrap().any(|volume| volume.unwrap().path().join("file").exists()));
+    remove_sandbox(client, &sandbox).await;
+}
+
+pub(super) async fn an_invalid_stop_signal_does_not_keep_a_container_running(client: &Client, pod: &SandboxConfig) {
+    let (registry, sandbox) = (Registry::start(), client.run_pod_sandbox(pod).await.unwrap());
+    let mut states = Vec::new();
+    for (name, signal) in [("name", "NOPE"), ("number", "999"), ("long", &"X".repeat(20_000))] {
+        let image = client.pull_image(&registry.tag(name, &registry.image("", signal)), None).await.unwrap();
+        let id = run(client, &sandbox, pod, name, image).await;
+        let _ = client.stop_container(&id, Duration::from_secs(1)).await;
+        states.push(client.container_status(&id).await.unwrap().state);
+    }
+    remove_sandbox(client, &sandbox).await;
+    assert_eq!(states, [ContainerState::Exited; 3]);
+}
+
+pub(super) async fn a_moved_tag_does_not_replace_the_files_of_another_image(
+    client: &Client,
+    pod: &SandboxConfig,
+    directory: &Path,
+) {
+    let registry = Registry::start();
+    let good = registry.image("good", "TERM");
+    let victim = registry.tag("victim", &good);
+    let image = client.pull_image(&victim, None).await.unwrap();
+    let mut ctr = Command::new("ctr");
+    ctr.arg("-a").arg(directory.join("containerd.sock")).args([
+        "-n",
+        "k8s.io",
+        "images",
+        "tag",
+        "--force",
+        &victim,
+        PAUSE_IMAGE,
+    ]);
+    assert!(ctr.status().unwrap().success());
+    super::until(|| async { client.image_status(PAUSE_IMAGE).await.unwrap().filter(|pause| pause.id == image) })
+        .await
+        .unwrap();
+
+    client.pull_image(&registry.tag("attacker", &good), None).await.unwrap();
+    let evil = registry.incomplete_index(&registry.image("evil", "TERM"));
+    let _ = client.pull_image(&registry.tag("attacker", &evil), None).await;
+
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    let container = run(client, &sandbox, pod, "victim", image.clone()).await;
+    let tasks = directory.join("state/io.containerd.runtime.v2.task/k8s.io");
+    let contents =
+        [&sandbox, &container].map(|id| std::fs::read_to_string(tasks.join(id).join("rootfs/content")).unwrap());
+    let reported = client.container_status(&container).await.unwrap().image_ref;
+    remove_sandbox(client, &sandbox).await;
+    assert_eq!(contents, ["good", "good"]);
+
+    let digest = victim.replace(":victim", &format!("@{}", good["digest"].as_str().unwrap()));
+    assert_eq!(reported, digest);
+    assert_eq!(client.image_status(&image).await.unwrap().unwrap().digests, [digest]);
+    client.remove_image(&image).await.unwrap();
+    assert!(client.image_status(&image).await.unwrap().is_none());
+}
+
+pub(super) async fn a_failed_pull_does_not_block_an_image_without_a_pin(
+    client: &Client,
+    pod: &SandboxConfig,
+    directory: &Path,
+) {
+    let (registry, without_pins) = (Registry::start(), Client::connect(&directory.join("containerd.sock")));
+    let manifest = registry.image("unpinned", "TERM");
+    let image = without_pins.pull_image(&registry.tag("victim", &manifest), None).await.unwrap();
+    let _ = client.pull_image(&registry.tag("attacker", &registry.incomplete_index(&manifest)), None).await;
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    run(client, &sandbox, pod, "victim", image).await;
+    remove_sandbox(client, &sandbox).await;
+}
+
+pub(super) async fn a_forged_manifest_does_not_block_an_image_volume(client: &Client, directory: &Path) {
+    let (registry, target) = (Registry::start(), directory.join("volume"));
+    let image = client.pull_image(&registry.tag("victim", &registry.image("mounted", "TERM")), None).await.unwrap();
+    let mut forged: Value = serde_json::from_slice(&registry.blobs.lock()["victim"].1).unwrap();
+    forged["layers"].as_array_mut().unwrap().push(registry.blob("unknown", "a"));
+    let _ = client
+        .pull_image(&registry.tag("attacker", &registry.blob("manifest.v1+json", forged.to_string())), None)
+        .await;
+    std::fs::create_dir(&target).unwrap();
+    client.mount_image(&image, &target).await.unwrap();
+    assert_eq!(std::fs::read_to_string(target.join("content")).unwrap(), "mounted");
+    client.unmount_image(&target).await.unwrap();
+}
+
+async fn run(client: &Client, sandbox: &str, pod: &SandboxConfig, name: &str, image: String) -> String {
+    let config = ContainerConfig { name: name.to_owned(), image, ..ContainerConfig::default() };
+    let id = client.create_container(sandbox, &config, pod).await.unwrap();
+    client.start_container(&id).await.unwrap();
+    id
+}
+
+/// A descriptor and its content.
+type Blob = (Value, Vec<u8>);
+
+/// A registry with one repository. It runs until the process ends.
+#[derive(Clone)]
+struct Registry {
+    port: u16,
+    /// By digest and by tag.
+    blobs: Arc<Mutex<HashMap<String, Blob>>>,
+}
+
+impl Registry {
+    fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let registry = Self { port: listener.local_addr().unwrap().port(), blobs: Arc::default() };
+        let served = registry.clone();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let served = served.clone();
+                std::thread::spawn(move || served.respond(&stream));
+            }
+        });
+        registry
+    }
+
+    fn respond(&self, mut stream: &TcpStream) -> std::io::Result<()> {
+        let (mut reader, mut head) = (BufReader::new(stream), String::new());
+        // Some versions of containerd try TLS first.
+        if reader.fill_buf()?.first().is_some_and(u8::is_ascii_uppercase) {
+            while reader.read_line(&mut head)? > "\r\n".len() {}
+        }
+        let name = head.split([' ', '?']).nth(1).and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+        let Some((descriptor, content)) = self.blobs.lock().get(name).cloned() else {
+            return stream.write_all(b"HTTP/1.0 404 Not Found\r\n\r\n");
+        };
+        let [kind, digest] = ["mediaType", "digest"].map(|key| descriptor[key].as_str().unwrap());
+        write!(stream, "HTTP/1.0 200 OK\r\nContent-Type: {kind}\r\nDocker-Content-Digest: {digest}\r\n")?;
+        write!(stream, "Content-Length: {}\r\n\r\n", content.len())?;
+        stream.write_all(if head.starts_with("GET") { &content } else { &[] })
+    }
+
+    /// Adds a blob and returns its descriptor.
+    fn blob(&self, kind: &str, content: impl Into<Vec<u8>>) -> Value {
+        let content = content.into();
+        let digest =
+            Sha256::digest(&content).iter().fold("sha256:".to_owned(), |text, byte| format!("{text}{byte:02x}"));
+        let descriptor =
+            json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": content.len()});
+        self.blobs.lock().insert(digest, (descriptor.clone(), content));
+        descriptor
+    }
+
+    /// Adds an image with the file `/content`, and returns the descriptor of its manifest.
+    fn image(&self, content: &str, stop_signal: &str) -> Value {
+        let mut layer = tar::Writer::default();
+        layer.file("bin/busybox", &std::fs::read("/bin/busybox").unwrap(), 0o755).unwrap();
+        layer.file("content", content.as_bytes(), 0o644).unwrap();
+        let layer = self.blob("layer.v1.tar", layer.finish());
+        let config = json!({"architecture": std::env::consts::ARCH, "os": "linux",
+            "config": {"Entrypoint": ["/bin/busybox", "sleep", "600"], "StopSignal": stop_signal, "Volumes": {"/data": {}}},
+            "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
+        let config = self.blob("config.v1+json", config.to_string());
+        self.blob("manifest.v1+json", json!({"schemaVersion": 2, "config": config, "layers": [layer]}).to_string())
+    }
+
+    /// An index for which containerd changes the names of images, and then fails to compute the size.
+    fn incomplete_index(&self, manifest: &Value) -> Value {
+        let mut missing = manifest.clone();
+        missing["digest"] = format!("sha256:{}", "1".repeat(64)).into();
+        missing["platform"] = json!({"os": "linux", "architecture": "s390x"});
+        self.blob("index.v1+json", json!({"schemaVersion": 2, "manifests": [missing, manifest]}).to_string())
+    }
+
+    /// Points a tag to a blob, and returns the name to pull.
+    fn tag(&self, tag: &str, descriptor: &Value) -> String {
+        let mut blobs = self.blobs.lock();
+        let blob = blobs[descriptor["digest"].as_str().unwrap()].clone();
+        blobs.insert(tag.to_owned(), blob);
+        format!("localhost:{}/images:{tag}", self.port)
+    }
+}
