@@ -28,6 +28,8 @@ pub(super) async fn serve(listener: Arc<Listener>) {
     let mut flows: HashMap<SocketAddr, Flow> = HashMap::new();
     let mut sweeps = tokio::time::interval_at((Instant::now() + IDLE_MIN).into(), IDLE_MIN);
     loop {
+        // Release unused capacity. The quota of flows does not count it, and a Service can have thousands of ports.
+        flows.shrink_to(4 * (flows.len() + 1));
         let received = tokio::select! {
             received = receive(&socket) => received,
             _ = sweeps.tick() => {
