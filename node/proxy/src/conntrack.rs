@@ -24,6 +24,9 @@ const NLM_F_DUMP: u16 = 0x300;
 const NLA_TYPE_MASK: u16 = 0x3fff;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
+/// In the status: TCP has completed its handshake, or UDP has continued after a reply.
+const IPS_ASSURED: u32 = 4;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
@@ -82,6 +85,15 @@ pub(crate) async fn forget(released: HashSet<IpAddr>) -> io::Result<()> {
     .await
 }
 
+/// Deletes the flows to these addresses that lack [`IPS_ASSURED`]. The firewall would let a pod reply to a datagram
+/// from before its isolation, and the flow would then stay open in both directions.
+pub(crate) async fn forget_attempts(targets: HashSet<IpAddr>) -> io::Result<()> {
+    if targets.is_empty() {
+        return Ok(());
+    }
+    delete(move |entry| target_of_attempt(entry).is_some_and(|target| targets.contains(&target))).await
+}
+
 async fn delete(is_selected: impl Fn(&[u8]) -> bool + Send + 'static) -> io::Result<()> {
     let (dump, deletions) = (open()?, open()?);
     tokio::task::spawn_blocking(move || delete_selected(&dump, &deletions, is_selected)).await?
@@ -124,6 +136,12 @@ fn request(socket: &OwnedFd, kind: u16, flags: u16, body: &[u8]) -> io::Result<(
 fn is_stale(entry: &[u8], valid: &Valid) -> Option<bool> {
     let backends = valid.get(&udp_address(tuple(entry, CTA_TUPLE_ORIG)?, DESTINATION)?)?;
     Some(!backends.contains(&udp_address(tuple(entry, CTA_TUPLE_REPLY)?, SOURCE)?))
+}
+
+/// The destination after its translation. `None` for an open connection.
+fn target_of_attempt(entry: &[u8]) -> Option<IpAddr> {
+    let status = u32::from_be_bytes(*attribute(entry.get(FAMILY_BYTES..)?, CTA_STATUS)?.first_chunk()?);
+    ip(tuple(entry, CTA_TUPLE_REPLY)?, SOURCE).filter(|_| status & IPS_ASSURED == 0)
 }
 
 fn tuple(entry: &[u8], direction: u16) -> Option<&[u8]> {

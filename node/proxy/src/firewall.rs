@@ -10,6 +10,7 @@ pub(crate) use flows::forget_flows;
 pub use held::PodRead;
 
 use crate::command::{Error, run};
+use crate::conntrack;
 use crate::nftables::{execute, has_chain, removal, version_chain};
 use crate::sync::{CHECK_INTERVAL, PAUSE, RETRY_DELAY};
 use api_client::events::Level;
@@ -168,6 +169,10 @@ async fn update(
     let (selection, listed, confined) = spawn_blocking(confine).await?;
     let planned = held.plan(&listed, sandboxes);
     let applied = apply(&confined, planned).await?;
+    // Before `enforcement` lets the containers of new pods start.
+    if let Err(error) = conntrack::forget_attempts(held.newly_listed(&listed)).await {
+        tracing::warn!(%error, "failed to delete the flows from before the isolation of pods");
+    }
     let confined = keys.into_iter().zip(confined).collect();
     enforcement.send_modify(|state| state.set_applied(confined));
     // Afterwards, because held addresses must not be checked against the policies that still listed them.

@@ -100,6 +100,16 @@ impl Held {
         running.map(|(entry, _)| *entry).collect()
     }
 
+    /// The addresses of `listed` that the last update has not isolated in the same direction and for the same namespaces.
+    pub(super) fn newly_listed(&self, listed: &Listed) -> std::collections::HashSet<IpAddr> {
+        let state = self.0.borrow();
+        let is_known = |entry, namespaces| {
+            let before = state.listed.as_ref().and_then(|before| before.get(entry));
+            before.is_some_and(|before| before.is_empty() || before == namespaces)
+        };
+        listed.iter().filter(|(entry, namespaces)| !is_known(*entry, *namespaces)).map(|(entry, _)| entry.1).collect()
+    }
+
     /// Records a successful update. Addresses that were released during it stay released.
     /// `is_complete` is true if all sandboxes were known when `listed` was computed.
     pub(super) fn commit(&self, mut listed: Listed, planned: &Isolated, is_complete: bool) {

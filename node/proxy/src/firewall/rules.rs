@@ -17,6 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+/// Accepts the packets of known flows, except for a SYN. An attempt from before a pod's isolation can leave an entry that counts as
+/// established, although no connection exists.
+const KNOWN_FLOWS: &str = "tcp flags & (syn | ack) != syn ct state established accept
+        meta l4proto != tcp ct state established accept
+        ct state related accept";
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Direction {
     Ingress,
@@ -53,8 +59,7 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
     // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
     let has_ipv6 = isolated.iter().any(|(_, address)| address.is_ipv6());
     let forged = if has_ipv6 { "" } else { "iifname raftsman0 ip6 daddr ff00::/8 drop" };
-    let always = "ct state established,related accept
-        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept
+    let always = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept
         iifname raftsman0 ip6 saddr fe80::/10 drop
         iifname raftsman0 ip6 saddr :: drop
         iifname raftsman0 ip6 daddr fe80::/10 drop";
@@ -69,6 +74,7 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
     }}
     chain forward {{
         type filter hook forward priority -10;
+        {KNOWN_FLOWS}
         {always}
         {forged}
         {to_all}
@@ -76,6 +82,7 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
         jump to-pod
     }}
     chain to-node {{
+        {KNOWN_FLOWS}
         {always}
         {forged}
         ip daddr {LOCAL_V4} th dport 53 accept
@@ -93,7 +100,7 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
     chain output {{
         type filter hook output priority -190;
         meta mark & {IPVS_MASK} != {IPVS_MARK} accept
-        ct state established,related accept
+        {KNOWN_FLOWS}
         ip6 saddr fe80::/10 drop
         ip6 saddr :: drop
         jump from-pod

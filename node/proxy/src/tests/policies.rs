@@ -325,3 +325,63 @@ fn an_address_is_isolated_while_any_part_of_a_split_policy_lists_it() {
     write("first", others);
     assert_eq!(lab.get("b", "10.42.0.2:8080"), "a 10.42.0.3");
 }
+
+#[test]
+fn attempts_before_the_isolation_do_not_allow_a_later_connection() {
+    use rustix::net::{SocketType, connect, connect_unspec, getpeername};
+    let Some(lab) = Lab::new("early-syn") else { return };
+    let isolate = |address: &str| {
+        let policy = json!({"pods": {"node": [address]}, "ingress": []});
+        lab.block_on(firewall::apply(&[serde_json::from_value(policy).unwrap()], [].into())).unwrap();
+    };
+    let open = || lab.on("b", || node_sockets::bind("10.42.0.3:4003".parse().unwrap(), SocketType::STREAM).unwrap());
+    let connects = |socket: &std::os::fd::OwnedFd| {
+        let _ = connect(socket, &std::net::SocketAddr::from(([10, 42, 0, 2], 9000)));
+        std::thread::sleep(BRIEF);
+        let is_open = getpeername(socket).is_ok();
+        connect_unspec(socket).unwrap();
+        is_open
+    };
+    // Turns on conntrack and fills the ARP cache.
+    isolate("10.42.0.9");
+    lab.get("b", "10.42.0.2:8080");
+    lab.shell_on("a", "ip address del 10.42.0.2/24 dev eth0");
+    let first = open();
+    assert!(!connects(&first) && !connects(&open()));
+    lab.shell_on("a", "ip address add 10.42.0.2/24 dev eth0");
+    // This socket keeps its old sequence number. So conntrack counts the pod's reset as a reply, but not as the end of the flow.
+    assert!(!connects(&first));
+    isolate("10.42.0.2");
+    lab.serve("a", "0.0.0.0:9000");
+    assert!(!connects(&open()));
+    isolate("10.42.0.9");
+    until(|| connects(&open()).then_some(()).ok_or("no connection without the isolation"));
+}
+
+#[test]
+fn a_datagram_from_before_the_isolation_allows_no_reply_but_connections_stay_open() {
+    let Some(lab) = Lab::new("early-udp") else { return };
+    let resolved = Informer::<ConfigMap>::detached();
+    let (_sender, sandboxes) = watch::channel(SandboxAddresses::default());
+    let enforcement = start_firewall(&lab, &resolved, sandboxes);
+    let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "shop"}})).unwrap();
+    let isolate = |last: u8| {
+        let address = IpAddr::from([10, 42, 0, last]);
+        let text = json!({"selector": {}, "pods": {"node": [address]}, "ingress": [], "egress": []}).to_string();
+        let metadata = json!({"name": "p", "resourceVersion": last.to_string(), "annotations": {LABEL: "shop/p"}});
+        resolved.apply(serde_json::from_value(json!({"metadata": metadata, "data": {DATA_KEY: text}})).unwrap());
+        until(|| enforcement.borrow().check(&pod, &[address]));
+    };
+    // Turns on conntrack.
+    isolate(2);
+    let connection = lab.connect("b", "10.42.0.4:8080");
+    let [peer, own] = ["b", "c"].map(|host| lab.on(host, || std::net::UdpSocket::bind("0.0.0.0:9000").unwrap()));
+    peer.send_to(b"?", "10.42.0.4:9000").unwrap();
+    own.set_read_timeout(Some(BRIEF)).unwrap();
+    until(|| own.recv(&mut [0]));
+    isolate(4);
+    own.send_to(b"!", "10.42.0.3:9000").unwrap();
+    peer.set_read_timeout(Some(BRIEF)).unwrap();
+    assert!(peer.recv(&mut [0]).is_err());
+    assert!(request(connection).unwrap().starts_with('c'));
+}
