@@ -178,14 +178,17 @@ impl Provisioner {
             return Ok(Next::Wait);
         }
         let name = volume.metadata.name.as_deref().unwrap_or_default();
+        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
+        // The informer can be outdated, as after the restore of a backup. It queues the volume again when it has caught up.
+        let agrees = |live: &PersistentVolume| live.metadata.uid == volume.metadata.uid && removal(live) == decision;
+        let Some(live) = volumes.get_opt(name).await?.filter(agrees) else { return Ok(Next::Wait) };
         if let Some(root) = root.as_deref().filter(|_| decision == Removal::Delete)
             && let Err(error) = remove_folder(root, volume).await
         {
             self.recorder.event(volume, Level::Warning, "VolumeFailedDelete", error);
             return Ok(Next::Retry);
         }
-        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let preconditions = Preconditions { uid: volume.metadata.uid.clone(), resource_version: None };
+        let preconditions = Preconditions { uid: live.metadata.uid, resource_version: live.metadata.resource_version };
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
         // The object stays until the finalizer is removed.
         if !is_gone(volumes.delete(name, &parameters).await)? {
@@ -243,18 +246,21 @@ mod tests {
         provision_in(root.path(), client).await
     }
 
-    async fn provision_in(root: &Path, client: Client) -> (Result<Next, kube::Error>, bool) {
-        let provisioner = Provisioner {
+    fn provisioner(root: &Path, client: Client) -> Provisioner {
+        Provisioner {
             client,
             claims: Informer::detached(),
             volumes: Informer::detached(),
             recorder: Recorder::disconnected(NAME),
             nodes: Nodes::from([("n1".to_owned(), Some(root.to_owned()))]),
-        };
+        }
+    }
+
+    async fn provision_in(root: &Path, client: Client) -> (Result<Next, kube::Error>, bool) {
         let annotations = json!({PROVISIONER[0]: NAME, SELECTED_NODE: "n1"});
         let claim = json!({"metadata": {"name": "data", "namespace": "a", "uid": "u1", "annotations": annotations},
             "spec": {"storageClassName": "c", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-        let outcome = provisioner.provision(&serde_json::from_value(claim).unwrap()).await;
+        let outcome = provisioner(root, client).provision(&serde_json::from_value(claim).unwrap()).await;
         (outcome, root.join("pvc-u1").exists())
     }
 
@@ -443,5 +449,20 @@ mod tests {
         let is_kept = storage.join("pvc-u1").exists();
         assert!(shell("umount --lazy disk"));
         assert_eq!((outcome.unwrap(), is_kept), (Next::Wait, true));
+    }
+
+    #[tokio::test]
+    async fn a_restored_volume_keeps_its_folder() {
+        for (phase, is_kept) in [("Bound", true), ("Released", false)] {
+            let root = tempfile::tempdir().unwrap();
+            let server = Server::with([(CLASS, json!({"metadata": {"name": "c"}, "provisioner": NAME}))]);
+            assert!(provision_in(root.path(), server.client()).await.1);
+            let mut volume = server.get(VOLUME).unwrap();
+            volume["status"] = json!({"phase": phase});
+            server.put(VOLUME, volume.clone());
+            volume["status"] = json!({"phase": "Released"});
+            provisioner(root.path(), server.client()).remove(&serde_json::from_value(volume).unwrap()).await.unwrap();
+            assert_eq!(root.path().join("pvc-u1").exists(), is_kept, "{phase}");
+        }
     }
 }

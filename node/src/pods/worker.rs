@@ -294,11 +294,15 @@ impl Worker {
                 continue;
             }
             if *action == Action::Finish {
-                // Report the final status once, while the containers still exist: a finalizer may keep the pod for long.
-                let finished = match self.report(pod, &observed, &plan, now).await {
-                    Ok(()) => self.finish(pod, &observed).await,
-                    Err(error) => Err(error),
+                let finished = async {
+                    if self.is_restored(pod).await? {
+                        return Ok(Outcome::Wait(Some(RETRY)));
+                    }
+                    // Report the final status once, while the containers still exist: a finalizer may keep the pod for long.
+                    self.report_end(pod, &observed, &plan, now).await?;
+                    self.finish(pod, &observed).await
                 };
+                let finished = finished.await;
                 if finished.is_err() {
                     // The store or the runtime may need the disk space of this pod.
                     self.free_if_ended(pod, &observed).await?;
@@ -531,6 +535,42 @@ mod tests {
             let Outcome::Wait(Some(wait)) = worker.step(&pod).await.unwrap() else { panic!("no retry") };
             assert_eq!(wait.as_secs(), seconds);
             tokio::time::advance(wait).await;
+        }
+    }
+
+    /// Syncs the pod `p`, which the watch shows as deleted, and returns the bodies of the writes.
+    async fn finish_deleted_pod(api: &FakeApi) -> Vec<serde_json::Value> {
+        let folder = tempfile::tempdir().unwrap();
+        let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running"}});
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+        let shared = Arc::new(Shared { client: api.client(), ..shared(folder.path()) });
+        let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+        let _ = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new()).step(&pod).await;
+        api.writes().into_iter().map(|write| write.body).collect()
+    }
+
+    #[tokio::test]
+    async fn a_restored_pod_is_not_deleted_for_its_earlier_deletion() {
+        for (uid, is_restored) in [("p", true), ("another", false)] {
+            let api = FakeApi::new([("pods", json!({"metadata": {"name": "p", "uid": uid}}))]);
+            assert_eq!(finish_deleted_pod(&api).await.is_empty(), is_restored);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_deleted_pod_fails_if_its_final_status_is_too_large() {
+        for (message, is_too_large) in
+            [("etcdserver: request is too large", true), ("etcdserver: request timed out", false)]
+        {
+            let api = FakeApi::new([]);
+            api.respond_at(
+                "/pods/p/status",
+                json!({"kind": "Status", "status": "Failure", "message": message, "code": 500}),
+            );
+            let writes = finish_deleted_pod(&api).await;
+            let second = writes.get(1).map(|body| body["status"].clone());
+            assert_eq!(second, is_too_large.then(|| json!({"phase": "Failed"})));
         }
     }
 }

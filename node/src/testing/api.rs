@@ -25,6 +25,8 @@ pub(crate) struct Write {
 #[derive(Clone, Debug)]
 pub(crate) struct FakeApi {
     objects: Arc<[(&'static str, Value)]>,
+    /// Newer states for the requests for single objects, oldest first.
+    changed: Arc<parking_lot::Mutex<Vec<(&'static str, Value)>>>,
     /// Later watch events, each with its resource.
     changes: broadcast::Sender<(&'static str, Value)>,
     writes: watch::Sender<Vec<Write>>,
@@ -39,6 +41,7 @@ impl FakeApi {
     pub(crate) fn new<const N: usize>(objects: [(&'static str, Value); N]) -> Self {
         Self {
             objects: objects.into(),
+            changed: Arc::default(),
             changes: broadcast::Sender::new(CHANGES_MAX),
             writes: watch::Sender::new(Vec::new()),
             reads: Arc::default(),
@@ -58,13 +61,14 @@ impl FakeApi {
         self.hanging_path.set(path).expect("only one path");
     }
 
-    /// Responds with this object to the writes whose path ends with this text.
+    /// Responds with this object to the writes whose path ends with this text. A Status also sets the HTTP code.
     pub(crate) fn respond_at(&self, path: &'static str, object: Value) {
         self.response.set((path, object)).expect("only one path");
     }
 
     /// Sends a changed object to the watches of its resource.
     pub(crate) fn change(&self, resource: &'static str, object: Value) {
+        self.changed.lock().push((resource, object.clone()));
         self.changes.send((resource, json!({"type": "MODIFIED", "object": object}))).expect("a watch");
     }
 
@@ -114,7 +118,12 @@ impl FakeApi {
             let status =
                 json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "message": "", "code": 404});
             let is_wanted = |resource: &str| parts.uri.path().ends_with(&format!("/{resource}/{name}"));
-            let found = self.objects.iter().find(|(of, object)| is_wanted(of) && object["metadata"]["name"] == name);
+            let changed = self.changed.lock();
+            let found = changed
+                .iter()
+                .rev()
+                .chain(self.objects.iter())
+                .find(|(of, object)| is_wanted(of) && object["metadata"]["name"] == name);
             found.map_or((StatusCode::NOT_FOUND, status), |(_, object)| (StatusCode::OK, object.clone()))
         } else {
             let content_type = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -129,7 +138,10 @@ impl FakeApi {
                 std::future::pending::<()>().await;
             }
             match self.response.get() {
-                Some((path, object)) if parts.uri.path().ends_with(path) => (StatusCode::OK, object.clone()),
+                Some((path, object)) if parts.uri.path().ends_with(path) => {
+                    let code = serde_json::from_value(object["code"].clone()).unwrap_or(200);
+                    (StatusCode::from_u16(code).unwrap(), object.clone())
+                }
                 _ if is_selective => (StatusCode::OK, json!({"metadata": {}, "items": []})),
                 _ => (StatusCode::OK, json!({"metadata": {"name": name, "uid": "u"}})),
             }

@@ -6,6 +6,7 @@ use crate::pods::observed::{Observed, has_host_network, uid};
 use crate::pods::plan::{self, Plan};
 use crate::pods::status;
 use crate::static_pods::is_static;
+use api_client::errors::is_too_large;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Patch, PatchParams};
@@ -33,6 +34,26 @@ impl Worker {
             self.remove_released_addresses(pod, observed).await?;
         }
         written
+    }
+
+    /// Reports the final status of a deleted pod, or only the phase `Failed` if that status does not fit into the store. Without a
+    /// final phase, the scheduler would keep the pod's resources reserved, although quotas no longer count them.
+    pub(super) async fn report_end(
+        &mut self,
+        pod: &Pod,
+        observed: &Observed,
+        plan: &Plan,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
+        match self.report(pod, observed, plan, now).await {
+            Err(Failure::Api(kube::Error::Api(status))) if is_too_large(&status) => {}
+            outcome => return outcome,
+        }
+        if !plan::is_terminal(pod) && !is_static(pod) {
+            // Even if the containers have succeeded: only this phase has a name that is short enough to always fit.
+            self.patch_status(pod, json!({"metadata": {"uid": uid(pod)}, "status": {"phase": "Failed"}})).await?;
+        }
+        Ok(())
     }
 
     /// Removes the addresses from the status if the pod no longer has them. Proxies and Services would otherwise reach their next

@@ -1,6 +1,7 @@
 //! Stops containers and pods with their hooks and grace periods, and removes what they leave behind.
 
 use super::{Failure, Outcome, RETRY, Shared, Worker, grace};
+use crate::api_request::API_MAX;
 use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::observed::{Observed, uid};
@@ -183,6 +184,17 @@ impl Worker {
             pod_ip: probes::address(pod, observed, &self.shared.options.node_ip.to_string()),
             runtime: Arc::clone(&self.shared.runtime),
         }
+    }
+
+    /// True if the restore of a backup has undone the deletion of the pod. The watch shows that only after its next list.
+    pub(super) async fn is_restored(&self, pod: &Pod) -> Result<bool, Failure> {
+        if is_static(pod) {
+            return Ok(false);
+        }
+        let (pods, name) = (self.pods(pod), pod.metadata.name.as_deref().unwrap_or_default());
+        let request = tokio::time::timeout(API_MAX, pods.get_metadata_opt(name));
+        let live = self.removed.run_until_cancelled(request).await.ok_or(Failure::Interrupted)???;
+        Ok(live.is_some_and(|live| live.metadata.uid == pod.metadata.uid && live.metadata.deletion_timestamp.is_none()))
     }
 
     /// Removes the sandboxes and folders of a stopped pod, and deletes the pod from the API server.
