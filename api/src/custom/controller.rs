@@ -98,9 +98,10 @@ async fn delete_objects(registry: &Registry, definition: &Definition, objects: &
     let has_creates = Arc::strong_count(&objects.creates) > 1;
     let mut items = objects.store.list(ListOptions::default()).await?.items;
     // Another server may have finished this deletion. The listed objects can then belong to a new definition of the same name.
+    // A restore of etcd may have undone the deletion.
     let Ok(definitions) = registry.kind_of_definitions().and_then(Kind::store) else { return Ok(false) };
-    if definitions.get(None, definition.stored.name(), ReadRevision::Consistent).await?.uid() != definition.stored.uid()
-    {
+    let current = definitions.get(None, definition.stored.name(), ReadRevision::Consistent).await?;
+    if current.uid() != definition.stored.uid() || !current.is_deleting() {
         return Ok(false);
     }
     let is_empty = items.is_empty() && !has_creates;

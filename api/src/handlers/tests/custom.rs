@@ -596,3 +596,22 @@ async fn the_last_page_of_custom_objects_has_an_empty_continue_token() {
     let server = Server::with_hats().await;
     assert_eq!(server.get(HATS).await.expect(200)["metadata"]["continue"], "");
 }
+
+#[tokio::test]
+async fn objects_are_kept_if_a_restore_has_undone_the_deletion_of_their_definition() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    let value = server.get(DEFINITION).await.expect(200);
+    // This request also loads the terminating definition.
+    server.delete(DEFINITION).await.expect(200);
+
+    let (registry, (group, resource)) = (server.handlers.registry(), crate::custom::DEFINITIONS);
+    let store = registry.kinds().stored(group, resource).unwrap().store().unwrap();
+    let mut edit = store.edit(None, "hats.example.com").await.unwrap();
+    edit.refresh().await.unwrap();
+    let restored = api_storage::Change::Write { value, fields: api_storage::Fields::new() };
+    assert!(edit.write(restored, None).await.unwrap().is_some());
+
+    controller::sync(registry).await;
+    server.get(HAT).await.expect(200);
+}

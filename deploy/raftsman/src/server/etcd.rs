@@ -11,7 +11,6 @@ use crate::pki::Pki;
 use anyhow::{Context, Result, ensure};
 use daemon::{OnError, TaskKind};
 use failover::Failover;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use store_client::Store;
@@ -43,8 +42,10 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
     let store = Arc::new(Failover::connect(etcd, &idle).await?);
     let (maintained, token) = (Arc::clone(&store), stages.store.token().clone());
     stages.store.spawn(MAINTENANCE, async move {
-        token.run_until_cancelled(futures::future::join(maintained.follow(), compact(&*maintained))).await;
-        Ok::<(), Infallible>(())
+        tokio::select! {
+            error = maintained.follow() => Err(error),
+            _ = token.run_until_cancelled(compact(&*maintained)) => Ok(()),
+        }
     });
     let is_new = claim(&*store, &pki).await.context("cannot use the etcd cluster")?;
     // Only the first server may generate a key for Secrets: an existing cluster can have any number of servers.

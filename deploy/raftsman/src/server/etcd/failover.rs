@@ -7,6 +7,7 @@ use crate::config::EtcdSettings;
 use futures::future::select_ok;
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
 use store_client::{Code, Error, Result, Store, WatchHandle};
@@ -31,6 +32,8 @@ pub(super) struct Failover {
     current: Mutex<(usize, CancellationToken)>,
     /// Set from a failed probe of the member in use until any member passes one.
     failing_since: Mutex<Option<Instant>>,
+    /// The highest revision that a probe has seen.
+    revision: AtomicI64,
 }
 
 /// The connections to a member.
@@ -58,29 +61,39 @@ impl Failover {
             let _context = urgent.enter();
             members.push(Member { url: url.clone(), general, urgent: RemoteStore::new(&options)? });
         }
-        Ok(Self { members, current: Mutex::default(), failing_since: Mutex::default() })
+        Ok(Self { members, current: Mutex::default(), failing_since: Mutex::default(), revision: AtomicI64::new(0) })
     }
 
-    /// Probes the member in use until the future is dropped.
-    pub(super) async fn follow(&self) {
+    /// Probes the member in use. Returns only if the revision of etcd goes back: all caches of the server are wrong then.
+    pub(super) async fn follow(&self) -> anyhow::Error {
         loop {
             tokio::time::sleep(PROBE_INTERVAL).await;
-            let index = self.current.lock().0;
-            if let Err(error) = self.probe(index).await {
-                tracing::warn!(url = self.members[index].url, %error, "a member of etcd has failed; trying all members");
-                *self.failing_since.lock() = Some(Instant::now());
-                self.choose().await;
-                *self.failing_since.lock() = None;
+            let (index, highest) = (self.current.lock().0, self.revision.load(Relaxed));
+            let revision = match self.probe(index).await {
+                Ok(revision) => revision,
+                Err(error) => {
+                    tracing::warn!(url = self.members[index].url, %error, "a member of etcd has failed; trying all members");
+                    *self.failing_since.lock() = Some(Instant::now());
+                    let revision = self.choose().await;
+                    *self.failing_since.lock() = None;
+                    revision
+                }
+            };
+            if revision < highest {
+                return anyhow::anyhow!(
+                    "the revision of etcd went back from {highest} to {revision}, as after a restore without --bump-revision; \
+                    restart all servers, agents and other clients"
+                );
             }
         }
     }
 
-    async fn choose(&self) {
-        let index = loop {
-            match select_ok((0..self.members.len()).map(|index| Box::pin(self.probe(index).map_ok(move |_| index))))
-                .await
-            {
-                Ok((index, _)) => break index,
+    /// Uses the first member that passes a probe, and returns its revision.
+    async fn choose(&self) -> i64 {
+        let probe = |index| Box::pin(self.probe(index).map_ok(move |revision| (index, revision)));
+        let (index, revision) = loop {
+            match select_ok((0..self.members.len()).map(probe)).await {
+                Ok((found, _)) => break found,
                 Err(error) => tracing::warn!(%error, "failed to read from any member of etcd; retrying"),
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
@@ -89,12 +102,15 @@ impl Failover {
         if current.0 != index {
             std::mem::replace(&mut *current, (index, CancellationToken::new())).1.cancel();
         }
+        revision
     }
 
-    /// A linearizable read, which needs a quorum.
-    async fn probe(&self, index: usize) -> Result<pb::RangeResponse> {
+    /// Gets the revision with a linearizable read, which needs a quorum.
+    async fn probe(&self, index: usize) -> Result<i64> {
         let read = tokio::time::timeout(PROBE_TIMEOUT, self.members[index].urgent.range(cluster_key()));
-        read.await.unwrap_or(Err(Error::TIMEOUT))
+        let revision = read.await.unwrap_or(Err(Error::TIMEOUT))?.header.unwrap_or_default().revision;
+        self.revision.fetch_max(revision, Relaxed);
+        Ok(revision)
     }
 
     /// Sends a request to the member in use, and again after each error that `may_retry` accepts.
@@ -272,7 +288,7 @@ mod tests {
                 async { if is_write { store.put(put).await.err() } else { store.range(cluster_key()).await.err() } };
             tokio::select! {
                 error = request => assert_eq!(error.is_none(), succeeds, "write: {is_write}, {error:?}"),
-                ((), ()) = futures::future::join(store.follow(), crash()) => unreachable!("both run forever"),
+                (_, ()) = futures::future::join(store.follow(), crash()) => unreachable!("both run forever"),
             }
         }
         member.shut_down().await;
@@ -310,5 +326,19 @@ mod tests {
             found = tokio::time::timeout(Duration::from_secs(60), found) => found.expect("the loss ends"),
         }
         member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_lower_revision_of_etcd_is_noticed() {
+        let (folders, supervisor) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), daemon::Supervisor::new());
+        let old = start_member(folders[0].path(), &supervisor.child()).await;
+        let restored = start_member(folders[1].path(), &supervisor.child()).await;
+        let urls = [&old, &restored].map(|member| format!("http://{}", member.client_addresses()[0]));
+        let store = Failover::new(&urls, None, &Handle::current()).unwrap();
+        store.put(pb::PutRequest { key: cluster_key().key, ..Default::default() }).await.unwrap();
+        store.probe(0).await.unwrap();
+        old.shut_down().await;
+        assert!(tokio::time::timeout(Duration::from_secs(60), store.follow()).await.is_ok());
+        restored.shut_down().await;
     }
 }
