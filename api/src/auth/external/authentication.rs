@@ -192,15 +192,21 @@ impl Webhook {
         token: &str,
         audiences: &[String],
     ) -> Result<Option<Verified>, String> {
-        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
-            "spec": {"token": token, "audiences": audiences}})
-        .to_string();
+        let encode = || {
+            let spec = json!({"token": token, "audiences": audiences});
+            json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}).to_string()
+        };
+        let review = encode();
         let known = self.accepted.get(&review);
         if known.is_some() || self.rejected.get(&review).is_some() {
             return Ok(known);
         }
         let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
-        let status = match self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await {
+        // Free the review while waiting: the memory limit does not count it.
+        drop(review);
+        let turn = self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await;
+        let review = encode();
+        let status = match turn {
             Ok(turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed()), turn.into()).await,
             Err(_) => Err(outbound::Error::Timeout),
         };

@@ -26,6 +26,10 @@ const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 const REASON_CHARS_MAX: usize = 1024;
 /// A request with longer attributes is denied if the call fails, because their length can be the cause.
 const ORDINARY_ATTRIBUTES_BYTES_MAX: usize = 8 * 1024;
+/// Concurrent calls of one user for requests with longer attributes.
+const LONG_CALLS_MAX: usize = 2;
+/// A request with a longer review is denied without a call.
+const REVIEW_BYTES_MAX: usize = 1024 * 1024;
 
 /// An authorizer. The first one with an opinion decides.
 #[derive(Debug)]
@@ -44,6 +48,13 @@ pub(crate) struct Opinion {
     pub error: String,
 }
 
+impl Opinion {
+    /// A failure that denies the request whatever the failure policy.
+    fn denial(error: impl Into<String>) -> Self {
+        Self { allows: Some(false), reason: String::new(), error: error.into() }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Webhook {
     remote: Remote,
@@ -57,6 +68,8 @@ pub(crate) struct Webhook {
     cache: Cache<Opinion>,
     request_turns: Turns,
     review_turns: Turns,
+    /// A separate queue for long attributes. Otherwise slow failures could make ordinary requests time out and skip the webhook.
+    long_turns: Turns<LONG_CALLS_MAX>,
 }
 
 #[derive(Deserialize)]
@@ -176,6 +189,7 @@ impl Webhook {
             cache: Cache::new(),
             request_turns: Turns::default(),
             review_turns: Turns::default(),
+            long_turns: Turns::default(),
         })
     }
 
@@ -200,22 +214,28 @@ impl Webhook {
         if self.version.ends_with("v1beta1") {
             spec["group"] = api_machinery::value::remove(&mut spec, &["groups"]).into();
         }
-        let review = json!({"apiVersion": self.version, "kind": "SubjectAccessReview", "spec": spec}).to_string();
-        if let Some(known) = self.cache.get(&review) {
-            return Ok(known);
+        let encode = || json!({"apiVersion": self.version, "kind": "SubjectAccessReview", "spec": spec}).to_string();
+        // Encoded again after the wait, because JSON escaping can make a review six times as large as its request.
+        if let Some(opinion) = self.without_call(&encode()) {
+            return Ok(opinion);
         }
-        let responses = self.remote.responses();
-        let turn = match self.turns(attributes.is_review).take(attributes.caller, self.timeout).await {
+        let (responses, is_long) = (self.remote.responses(), has_long_attributes(&spec));
+        let turn = if is_long {
+            self.long_turns.take(attributes.caller, self.timeout).await
+        } else {
+            self.turns(attributes.is_review).take(attributes.caller, self.timeout).await
+        };
+        let turn = match turn {
             Ok(turn) => Arc::new(turn),
-            Err(NoTurn::Timeout) if self.remote.responses() == responses => {
+            Err(NoTurn::Timeout) if !is_long && self.remote.responses() == responses => {
                 return Err(Error::Timeout.to_string());
             }
             // The failure policy does not apply: users could skip a webhook that denies their requests by sending many.
             Err(NoTurn::Timeout | NoTurn::QueueFull) => {
-                let error = "too many requests of this user wait for an authorization webhook".to_owned();
-                return Ok(Opinion { allows: Some(false), reason: String::new(), error });
+                return Ok(Opinion::denial("too many requests of this user wait for an authorization webhook"));
             }
         };
+        let review = encode();
         // An earlier call may have had the same review.
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
@@ -224,9 +244,7 @@ impl Webhook {
             Ok(status) => status,
             // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
             // or the response: many webhooks echo the request.
-            Err(error) if may_be_caused_by_size(&error, &spec) => {
-                return Ok(Opinion { allows: Some(false), reason: String::new(), error: error.to_string() });
-            }
+            Err(error) if is_long || is_size_error(&error) => return Ok(Opinion::denial(error.to_string())),
             Err(error) => return Err(error.to_string()),
         };
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
@@ -235,6 +253,14 @@ impl Webhook {
         let lifetime = if allows == Some(true) { self.allowed_time } else { self.other_time };
         self.cache.put(&review, opinion.clone(), opinion.reason.len(), lifetime);
         Ok(opinion)
+    }
+
+    /// The opinion about a review that is cached or too long.
+    fn without_call(&self, review: &str) -> Option<Opinion> {
+        if review.len() > REVIEW_BYTES_MAX {
+            return Some(Opinion::denial("the request is too large for an authorization webhook"));
+        }
+        self.cache.get(review)
     }
 
     /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
@@ -254,12 +280,14 @@ impl Webhook {
     }
 }
 
-/// True if a call may have failed because of the size of its review. Not every webhook reports that with 413.
-fn may_be_caused_by_size(error: &Error, spec: &Value) -> bool {
+/// True if a call may fail because of the size of its review. Not every webhook reports that with 413.
+fn has_long_attributes(spec: &Value) -> bool {
     let attributes = spec.get("resourceAttributes").unwrap_or(&spec["nonResourceAttributes"]);
-    error.is_too_large()
-        || matches!(error, Error::Status(StatusCode::PAYLOAD_TOO_LARGE))
-        || attributes.to_string().len() > ORDINARY_ATTRIBUTES_BYTES_MAX
+    attributes.to_string().len() > ORDINARY_ATTRIBUTES_BYTES_MAX
+}
+
+fn is_size_error(error: &Error) -> bool {
+    error.is_too_large() || matches!(error, Error::Status(StatusCode::PAYLOAD_TOO_LARGE))
 }
 
 #[cfg(test)]

@@ -1,3 +1,4 @@
+mod long_reviews;
 mod reloads;
 mod reviews;
 

@@ -31,7 +31,10 @@ pub(super) struct Waiters {
 impl Barrier {
     /// Returns `None` if the store does not respond or the feed has stopped. The caller must limit the time.
     pub(crate) async fn wait(&self, namespace: &str) -> Option<()> {
-        self.store.catch_up().await.ok()?;
+        if let Err(error) = self.store.catch_up().await {
+            tracing::warn!(%error, "failed to read the current roles and bindings");
+            return None;
+        }
         let namespace = if self.store.resource().namespaced { namespace } else { "" };
         let (sender, applied) = oneshot::channel();
         self.requests.send((namespace.to_owned(), sender)).await.ok()?;
