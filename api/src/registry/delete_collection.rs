@@ -6,7 +6,7 @@ use super::options::DeleteOptions;
 use super::strategy::Cx;
 use crate::http::usage::{WorkingBytes, unless_closed};
 use api_machinery::status::{Status, reason};
-use api_storage::{ListOptions, ListPage, ListRevision, Predicate, Stored};
+use api_storage::{ListOptions, ListPage, ListRevision, Predicate, StorageError, Stored};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ impl Registry {
     ///
     /// # Errors
     /// The first failed deletion; earlier ones are not undone. Objects that are already gone are skipped.
+    /// A size error of the store is returned only after all other objects were processed.
     /// 504, as in kube-apiserver, if the connection of the client is closed before the end, which releases the listed objects.
     /// Also 504 after the deadline, which releases the seats.
     pub async fn delete_collection(
@@ -36,6 +37,14 @@ impl Registry {
         let is_limited = list.limit > 0;
         let mut list = ListOptions { limit: if is_limited { list.limit } else { PAGE_OBJECTS }, ..list };
         let mut deletions = FuturesUnordered::new();
+        let mut size_error = None;
+        let mut defer_size_error = |outcome: Result<(), Status>| match outcome {
+            Err(status) if StorageError::is_size_limit(&status) => {
+                size_error.get_or_insert(status);
+                Ok(())
+            }
+            outcome => outcome,
+        };
         let delete_pages = async {
             let (mut deleted, counted) = (Vec::new(), WorkingBytes::new(connection, 0));
             loop {
@@ -44,12 +53,12 @@ impl Registry {
                 self.show_page(cx.user, kind, &mut page).await?;
                 for item in &page.items {
                     if deletions.len() >= DELETIONS_MAX {
-                        deletions.next().await.unwrap_or(Ok(()))?;
+                        defer_size_error(deletions.next().await.unwrap_or(Ok(())))?;
                     }
                     deletions.push(self.delete_one(kind, cx, Arc::clone(item), options));
                 }
                 while let Some(outcome) = deletions.next().await {
-                    outcome?;
+                    defer_size_error(outcome)?;
                 }
                 if is_limited {
                     return Ok::<_, Status>(page);
@@ -71,7 +80,8 @@ impl Registry {
         // No deletion stops half way.
         while deletions.next().await.is_some() {}
         let cancelled = "request did not complete within requested timeout - context canceled";
-        outcome.unwrap_or_else(|| Err(Status::timeout(cancelled, 0)))
+        let page = outcome.unwrap_or_else(|| Err(Status::timeout(cancelled, 0)))?;
+        size_error.map_or(Ok(page), Err)
     }
 
     async fn delete_one(

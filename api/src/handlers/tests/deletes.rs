@@ -341,3 +341,22 @@ async fn the_namespace_with_the_resolved_network_policies_cannot_be_deleted() {
     let server = Server::start().await;
     assert_eq!(server.delete("/api/v1/namespaces/kube-node-lease").await.code, 403);
 }
+
+#[tokio::test]
+async fn oversized_pods_do_not_stop_the_deletion_of_a_collection() {
+    let (server, mut large) = (Server::start().await, pod("a0"));
+    large["spec"]["nodeName"] = "n".into();
+    for unused in (512..8_192).step_by(32) {
+        large["spec"]["containers"][0]["args"] = json!(["x".repeat(1_536 * 1024 - unused)]);
+        if server.post(PODS, &large).await.code == 201 {
+            break;
+        }
+    }
+    for number in 1..8 {
+        large["metadata"]["name"] = format!("a{number}").into();
+        server.post(PODS, &large).await.expect(201);
+    }
+    server.post(PODS, &pod("z")).await.expect(201);
+    assert!(server.delete(PODS).await.rejection().2.contains("too large"));
+    assert_eq!(server.get(&format!("{PODS}/z")).await.code, 404);
+}

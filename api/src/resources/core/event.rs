@@ -57,12 +57,11 @@ impl Strategy for Event {
     }
 
     fn validate(&self, object: &Value) -> ErrorList {
-        let mut errors = validate(object, "reportingComponent");
-        if codec::encode(object).len() > JSON_BYTES_MAX {
-            let detail = format!("an event can have at most {} KiB of JSON", JSON_BYTES_MAX / 1024);
-            errors.push(Error::forbidden(&Path::root(""), detail));
-        }
-        errors
+        validate_with_size(object, None)
+    }
+
+    fn validate_update(&self, new: &Value, old: &Value) -> ErrorList {
+        validate_with_size(new, Some(old))
     }
 
     fn field_labels(&self) -> &'static [&'static str] {
@@ -185,6 +184,16 @@ pub(crate) fn validate(object: &Value, controller_field: &'static str) -> ErrorL
     }
     if has(object, "eventTime") {
         validate_new_form(object, controller_field, &mut errors);
+    }
+    errors
+}
+
+/// An event from before the size limit can still be changed if it does not grow.
+fn validate_with_size(new: &Value, old: Option<&Value>) -> ErrorList {
+    let (mut errors, bytes) = (validate(new, "reportingComponent"), codec::encode(new).len());
+    if bytes > JSON_BYTES_MAX && old.is_none_or(|old| bytes > codec::encode(old).len()) {
+        let detail = format!("an event can have at most {} KiB of JSON", JSON_BYTES_MAX / 1024);
+        errors.push(Error::forbidden(&Path::root(""), detail));
     }
     errors
 }

@@ -81,3 +81,13 @@ fn events_can_be_selected_by_their_object() {
 fn events_expire_after_an_hour() {
     assert_eq!(Event.ttl_seconds(), Some(3600));
 }
+
+#[test]
+fn a_stored_event_above_the_size_limit_can_shrink_but_not_grow() {
+    let mut smaller = event();
+    smaller["message"] = "x".repeat(JSON_BYTES_MAX).into();
+    let mut larger = smaller.clone();
+    larger["metadata"]["finalizers"] = json!(["example.com/keep"]);
+    assert!(Event.validate_update(&smaller, &larger).is_empty());
+    assert!(!Event.validate_update(&larger, &smaller).is_empty());
+}
