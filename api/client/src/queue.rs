@@ -1,5 +1,7 @@
 //! Work queue like that of client-go: a key is in the queue at most once, is processed by one worker at a time, and is
-//! delayed exponentially after failures.
+//! delayed exponentially after failures. Unlike there, a key that is added very often is throttled.
+
+mod throttle;
 
 use crate::{Key, metrics};
 use parking_lot::Mutex;
@@ -7,6 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
+use throttle::Throttle;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -40,7 +43,8 @@ struct State<T> {
     group: fn(&T) -> Option<String>,
     /// The further keys of each group that has a key in `ready` or `working`.
     parked: HashMap<String, VecDeque<T>>,
-    /// Keys that are in `ready` or `parked`, or that were added again while a worker processes them.
+    throttle: Throttle<T>,
+    /// Keys that wait in `ready`, `parked` or `throttle`, or that were added again while a worker processes them.
     dirty: HashSet<T>,
     working: HashSet<T>,
     failures: HashMap<T, u32>,
@@ -81,6 +85,7 @@ impl<T: Clone + Eq + Hash> Queue<T> {
             ready: VecDeque::new(),
             group: |_| None,
             parked: HashMap::new(),
+            throttle: Throttle::new(Instant::now()),
             dirty: HashSet::new(),
             working: HashSet::new(),
             failures: HashMap::new(),
@@ -147,12 +152,12 @@ impl<T: Clone + Eq + Hash> Queue<T> {
                 state.add_due(Instant::now());
                 if let Some(item) = state.pop() {
                     // Two notifications can merge into one, so another worker may have missed a key or its time.
-                    if !state.ready.is_empty() || !state.delayed.is_empty() {
+                    if !state.ready.is_empty() || state.next_due().is_some() {
                         self.shared.changed.notify_one();
                     }
                     return item;
                 }
-                state.delayed.first_key_value().map(|((at, _), _)| *at)
+                state.next_due()
             };
             match due {
                 None => changed.await,
@@ -168,12 +173,12 @@ impl<T: Clone + Eq + Hash> Queue<T> {
     pub fn done(&self, item: &T) {
         let mut state = self.shared.state.lock();
         state.working.remove(item);
-        let ready_before = state.ready.len();
-        if state.dirty.contains(item) {
+        let (ready_before, is_dirty) = (state.ready.len(), state.dirty.contains(item));
+        if is_dirty {
             state.push(item.clone());
         }
         state.end_turn(item);
-        if state.ready.len() > ready_before {
+        if is_dirty || state.ready.len() > ready_before {
             drop(state);
             self.shared.changed.notify_one();
         }
@@ -182,7 +187,7 @@ impl<T: Clone + Eq + Hash> Queue<T> {
     /// Keys that wait for a worker.
     pub fn len(&self) -> usize {
         let state = self.shared.state.lock();
-        state.ready.len() + state.parked.values().map(VecDeque::len).sum::<usize>()
+        state.ready.len() + state.parked.values().map(VecDeque::len).sum::<usize>() + state.throttle.paused_count()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -205,6 +210,12 @@ impl<T: Clone + Eq + Hash> State<T> {
     }
 
     fn push(&mut self, item: T) {
+        if let Some(item) = self.throttle.admit(item, Instant::now()) {
+            self.push_admitted(item);
+        }
+    }
+
+    fn push_admitted(&mut self, item: T) {
         if let Some(group) = (self.group)(&item) {
             if let Some(parked) = self.parked.get_mut(&group) {
                 return parked.push_back(item);
@@ -239,7 +250,15 @@ impl<T: Clone + Eq + Hash> State<T> {
         true
     }
 
+    fn next_due(&self) -> Option<Instant> {
+        let delayed = self.delayed.first_key_value().map(|((at, _), _)| *at);
+        delayed.into_iter().chain(self.throttle.next_due()).min()
+    }
+
     fn add_due(&mut self, now: Instant) {
+        while let Some(item) = self.throttle.pop_due(now) {
+            self.push_admitted(item);
+        }
         while let Some(entry) = self.delayed.first_entry().filter(|entry| entry.key().0 <= now) {
             let item = entry.remove();
             self.due.remove(&item);
@@ -385,5 +404,25 @@ mod tests {
             queue.done(&key);
         }
         assert_eq!(queue.shared.state.lock().due.len(), LONG_DELAYS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_that_keeps_queueing_itself_is_slowed_down_without_delaying_others() {
+        for queue in [Queue::new("test"), Queue::fair("test")] {
+            let (looping, other, start) = (Key::new("a", "looping"), Key::new("a", "other"), Instant::now());
+            queue.add_after(looping.clone(), Duration::from_secs(3600));
+            queue.add(looping.clone());
+            for _ in 0..950 {
+                assert_eq!(queue.next().await, looping);
+                queue.add(looping.clone());
+                queue.done(&looping);
+            }
+            assert_eq!(start.elapsed(), Duration::from_secs(45));
+            queue.add(other.clone());
+            for (key, milliseconds) in [(&other, 45_000), (&looping, 45_100), (&looping, 3_600_000)] {
+                assert_eq!((&queue.next().await, start.elapsed().as_millis()), (key, milliseconds));
+                queue.done(key);
+            }
+        }
     }
 }

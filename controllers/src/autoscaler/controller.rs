@@ -33,6 +33,8 @@ const NO_SELECTOR: &str = "SelectorRequired";
 const OTHER_SELECTOR_BYTES_MAX: usize = 1024;
 /// Comparisons of a selector with a pod, after which that search ends without a result.
 const COMPARISONS_MAX: usize = 50_000;
+/// Metrics that one sync reads. Further ones count as failed, so the autoscaler does not scale down.
+const METRICS_MAX: usize = 128;
 const SCALE_ATTEMPTS_MAX: usize = 5;
 const WORKERS: usize = 5;
 /// Time between two syncs (kube-controller-manager: `--horizontal-pod-autoscaler-sync-period`). It is also the limit for reading
@@ -190,9 +192,13 @@ impl Controller {
         let reader = Reader { client: &self.client, kinds, namespace: &key.namespace, selector, workload, deadline };
         let metrics = spec.metrics.as_deref().unwrap_or_default();
         let (mut statuses, mut measurements, mut first_failure) = (Vec::new(), Vec::new(), None);
-        for metric in metrics {
+        for (index, metric) in metrics.iter().enumerate().take(METRICS_MAX + 1) {
+            let measured = match index {
+                METRICS_MAX => Err(format!("only the first {METRICS_MAX} metrics are read")),
+                _ => reader.measure(metric).await,
+            };
             // kubectl finds the status of a metric by its position.
-            match reader.measure(metric).await {
+            match measured {
                 Ok(measurement) => {
                     statuses.push(measurement.status.clone());
                     measurements.push(measurement);

@@ -159,15 +159,15 @@ async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_d
     }
 }
 
-#[tokio::test]
-async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
+/// The number of polls in one sync of an autoscaler with this many invalid metrics.
+async fn polls_with_metrics(count: usize) -> usize {
     let service = tower::service_fn(|request: http::Request<Body>| {
         let body = Body::from(respond(&request.uri().to_string()).to_string().into_bytes());
         std::future::ready(Ok::<_, kube::Error>(http::Response::new(body)))
     });
     let context = context(&kube::Client::new(service, "a"));
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
-    let metrics = vec![json!({"type": "Unknown"}); 100];
+    let metrics = vec![json!({"type": "Unknown"}); count];
     let spec = json!({"scaleTargetRef": web, "maxReplicas": 9, "metrics": metrics});
     context.informers.autoscalers.apply(typed(json!({"metadata": {"name": "h", "namespace": "a"}, "spec": spec})));
     let resource = ApiResource::erase::<Deployment>(&());
@@ -175,7 +175,19 @@ async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
     let (controller, key) = (Controller::new(&context), Key::new("a", "h"));
     let (outcome, polls) = crate::testing::count_polls(controller.reconcile(&key, &kinds, at(1000))).await;
     outcome.unwrap();
+    polls
+}
+
+#[tokio::test]
+async fn metrics_that_fail_without_a_request_do_not_hold_the_thread() {
+    let polls = polls_with_metrics(100).await;
     assert!(polls > 100, "{polls}");
+}
+
+#[tokio::test]
+async fn metrics_beyond_the_limit_are_not_read() {
+    let polls = polls_with_metrics(5000).await;
+    assert!((128..1000).contains(&polls), "{polls}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +45,9 @@ pub(super) struct Controller {
     statuses: Writes<CronJob>,
     /// CronJobs whose schedule has changed. Times of the new schedule that have passed already do not count.
     rescheduled: Mutex<HashSet<Key>>,
+    /// The uid of each CronJob and the time of its last run. If the status cannot be written, and the Job is deleted when it ends,
+    /// nothing else prevents a second run.
+    last_runs: Mutex<HashMap<Key, (String, Timestamp)>>,
     queue: Queue<Key>,
 }
 
@@ -57,6 +60,7 @@ impl Controller {
             jobs: Writes::new(&context.informers.jobs),
             statuses: Writes::new(&context.informers.cron_jobs),
             rescheduled: Mutex::default(),
+            last_runs: Mutex::default(),
             queue: Queue::new("cronjob"),
         });
         controller.watch();
@@ -97,7 +101,10 @@ impl Controller {
             return Ok(Next::After(STALE_RETRY));
         }
         let is_rescheduled = self.rescheduled.lock().remove(&key);
-        let Some(cron_job) = self.context.informers.cron_jobs.index().get(&key) else { return Ok(Next::Wait) };
+        let Some(cron_job) = self.context.informers.cron_jobs.index().get(&key) else {
+            self.last_runs.lock().remove(&key);
+            return Ok(Next::Wait);
+        };
         let jobs = self.context.informers.jobs.index().owned_by(&key.namespace, uid(&cron_job.metadata));
         let missing = self.missing(&cron_job, &jobs).await?;
         let local = TimeZone::system();
@@ -170,6 +177,14 @@ impl Controller {
         }
         status.active.take_if(|active| active.is_empty());
         let jobs: Api<Job> = self.api(cron_job);
+        let is_own = |job: &Job| controller_of(&job.metadata).is_some_and(|owner| owner.uid == uid(&cron_job.metadata));
+        let run = (uid(&cron_job.metadata).to_owned(), start.time);
+        let has_run = self.last_runs.lock().get(key) == Some(&run);
+        if has_run {
+            let job = jobs.get_opt(name(&start.job.metadata)).await?;
+            record_run(status, start.time, job.as_ref().filter(|job| is_own(job)));
+            return Ok(());
+        }
         let job = match jobs.create(&PostParams::default(), &start.job).await {
             Ok(job) => {
                 self.jobs.record(key, &job);
@@ -181,7 +196,7 @@ impl Controller {
             // The status was not written after an earlier creation, or another client has created the Job.
             Err(kube::Error::Api(error)) if error.code == 409 => {
                 let job = jobs.get(name(&start.job.metadata)).await?;
-                if controller_of(&job.metadata).is_none_or(|owner| owner.uid != uid(&cron_job.metadata)) {
+                if !is_own(&job) {
                     return Ok(());
                 }
                 job
@@ -192,11 +207,8 @@ impl Controller {
                 return Err(error);
             }
         };
-        let active = status.active.get_or_insert_default();
-        if active.iter().all(|reference| reference.uid != job.metadata.uid) {
-            active.push(reference(&job.metadata));
-        }
-        status.last_schedule_time = Some(Time(start.time));
+        self.last_runs.lock().insert(key.clone(), run);
+        record_run(status, start.time, Some(&job));
         Ok(())
     }
 
@@ -233,6 +245,16 @@ impl Controller {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+}
+
+/// Adds a run to the status. `job` is `None` if it is gone already.
+fn record_run(status: &mut CronJobStatus, time: Timestamp, job: Option<&Job>) {
+    status.last_schedule_time = Some(Time(time));
+    let Some(job) = job else { return };
+    let active = status.active.get_or_insert_default();
+    if active.iter().all(|reference| reference.uid != job.metadata.uid) {
+        active.push(reference(&job.metadata));
     }
 }
 

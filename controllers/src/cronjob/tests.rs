@@ -243,3 +243,23 @@ async fn another_job_with_the_name_of_an_active_one_does_not_stop_the_schedule()
         assert_eq!(server.writes(), [format!("POST {JOBS}"), format!("PUT {CRON_JOB}/status")], "{policy}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_the_status_cannot_record_is_not_repeated() {
+    let server = Server::with([(CRON_JOB, cron_job(&json!({}), "10:00", &[]))]);
+    let own = server.clone();
+    let client = testing::client_with(&server, move |method, _| own.fail_requests((method == "PUT").then_some(413)));
+    let context = testing::context(&client);
+    context.informers.cron_jobs.apply(testing::typed(server.get(CRON_JOB).unwrap()));
+    let (controller, now) = (Controller::new(&context), "2026-01-01T11:01:00Z".parse::<Timestamp>().unwrap());
+    let name = format!("c-{}", now.as_second() / 60 - 1);
+    for _ in 0..3 {
+        controller.reconcile(Key::new("a", "c"), now).await.unwrap_err();
+        if let Some(job) = server.get(&format!("{JOBS}/{name}")) {
+            context.informers.jobs.apply(testing::typed(job));
+            server.remove(&format!("{JOBS}/{name}"));
+            context.informers.jobs.delete(&Key::new("a", &name));
+        }
+    }
+    assert_eq!(server.writes().iter().filter(|write| write.starts_with("POST")).count(), 1);
+}
