@@ -534,13 +534,47 @@ async fn policies_apply_to_webhook_configurations_but_not_to_policies() {
     }
 }
 
+/// Applies a manifest with a policy and its binding.
+async fn apply_example(server: &Server, manifest: &str) {
+    for (resource, text) in
+        ["validatingadmissionpolicies", "validatingadmissionpolicybindings"].iter().zip(manifest.split("---\n"))
+    {
+        server.configure(resource, codec::decode(Format::Yaml, text.as_bytes()).unwrap().value).await;
+    }
+}
+
+#[tokio::test]
+async fn the_example_rejects_new_images_from_other_repositories() {
+    let (server, old) = (Server::start().await, format!("{PODS}/old"));
+    server.post(PODS, &pod("old")).await.expect(201);
+    apply_example(&server, include_str!("../../../../deploy/manifests/trusted-images.yaml")).await;
+    server.patch(&old, "merge-patch", &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(200);
+
+    let (mut trusted, other) = (pod("new"), json!([{"name": "other", "image": "other"}]));
+    trusted["spec"]["containers"][0]["image"] = "registry.example.com/approved/web".into();
+    let volumes = json!([{"name": "v", "image": {"reference": "other"}}]);
+    let change = json!([{"op": "replace", "path": "/spec/containers/0/image", "value": "other"}]);
+    let debug = json!({"spec": {"ephemeralContainers": other}});
+    let mut responses = vec![
+        server.patch(&old, "json-patch", &change).await,
+        server.patch(&format!("{old}/ephemeralcontainers"), "merge-patch", &debug).await,
+    ];
+    for (field, value) in [("containers", &other), ("initContainers", &other), ("volumes", &volumes)] {
+        let mut pod = trusted.clone();
+        pod["spec"][field] = value.clone();
+        responses.push(server.post(PODS, &pod).await);
+    }
+    for response in responses {
+        let (code, _, message) = response.rejection();
+        assert!(code == 403 && message.ends_with("a trusted repository"), "{code}: {message}");
+    }
+    server.post(PODS, &trusted).await.expect(201);
+}
+
 #[tokio::test]
 async fn the_example_rejects_mirror_pods_with_labels() {
     let mut server = Server::start().await;
-    let documents = include_str!("../../../../deploy/manifests/mirror-pod-labels.yaml").split("---\n");
-    for (resource, text) in ["validatingadmissionpolicies", "validatingadmissionpolicybindings"].iter().zip(documents) {
-        server.configure(resource, codec::decode(Format::Yaml, text.as_bytes()).unwrap().value).await;
-    }
+    apply_example(&server, include_str!("../../../../deploy/manifests/mirror-pod-labels.yaml")).await;
     let labelled = |mut pod: Value| {
         pod["metadata"]["labels"] = json!({"app": "webhook"});
         pod
