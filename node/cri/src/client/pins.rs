@@ -44,8 +44,9 @@ impl Client {
     pub(super) async fn pin(&self, name: &str) -> Result<()> {
         let Some(importer) = &self.importer else { return Ok(()) };
         let image = self.existing_image(name).await?;
-        let _lock = self.pin_locks.of(&image.id).lock_owned().await;
+        // Includes the wait for the lock. Otherwise, on a full disk, the retries of all pods with this image would add up.
         let deadline = Instant::now() + ATTEMPTS_TIME_MAX;
+        let _lock = self.pin_locks.of(&image.id).lock_owned().await;
         let mut names = image.repo_tags.iter().chain(&image.repo_digests).cycle();
         while self.find_pin(&image.id).await?.is_none() {
             let Err(error) = self.add_pin(importer, &image).await else { break };
@@ -86,8 +87,8 @@ impl Client {
     }
 }
 
-/// Replaces the pin among the digests of an image by the reference that its containers report, if that is missing.
-/// The garbage collection compares both.
+/// Removes the pin from the digests of an image. Adds the digest that its containers report if that is missing, because the
+/// garbage collection would otherwise take the image for unused.
 pub(super) fn without_pins(mut digests: Vec<String>) -> Vec<String> {
     let reported = digests.iter().find_map(|name| reference_without_pin(name));
     digests.retain(|name| !is_pin(name));

@@ -1,7 +1,7 @@
 //! Limits the memory of containerd. Streams and images of tenants can make it allocate without end, outside of their pods' cgroups.
 //!
 //! A cgroup would also contain the shims, and the kernel could kill these instead.
-//! The start has a higher limit, because containerd loads all images then. If that exceeds the limit, it never runs.
+//! The start has a higher limit, because containerd loads all images then. If loading needs even more, every start fails.
 
 use std::time::Duration;
 
