@@ -10,6 +10,7 @@ use crate::http::forward::{self, escape_path};
 use crate::http::{Body, BoxError, RequestBody, upgrade};
 use crate::registry::Registry;
 use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use api_machinery::status::Status;
 use api_streams::headers;
@@ -23,6 +24,8 @@ use tokio::task::JoinSet;
 
 const METHODS: [Method; 7] =
     [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE, Method::OPTIONS];
+/// With these response headers, a backend would change how a browser treats the whole API server, even after the page is closed.
+const ORIGIN_HEADERS: [&str; 3] = ["alt-svc", "clear-site-data", "service-worker-allowed"];
 /// Input of a page that is rewritten in one turn of the user, whose request has no seat. Its links can make it 70 times as long.
 const TURN_BYTES: usize = 8 * 1024;
 
@@ -64,12 +67,16 @@ impl Call<'_> {
                 error => forward::unreachable(error),
             })?;
         let mut response = upgrade::relay(self.head, reply)?;
-        if info.resource() == "nodes" {
-            response = forward::without_redirect(response);
+        for name in ORIGIN_HEADERS {
+            response.headers_mut().remove(name);
         }
         let own = headers::items(&self.head.headers, HOST).take(1).map(str::to_owned);
-        let hosts = own.chain([target.to_string(), target.host]).collect();
-        Ok(with_links(response, Links { prefix: escape_path(prefix), hosts }, &self.handlers.registry, &self.cx.user))
+        let links =
+            Links { prefix: escape_path(prefix), hosts: own.chain([target.to_string(), target.host]).collect() };
+        if info.resource() == "nodes" || !may_redirect(self.head, response.headers(), &links) {
+            response = forward::without_redirect(response);
+        }
+        Ok(with_links(response, links, &self.handlers.registry, &self.cx.user))
     }
 
     /// Checks a request that is sent with the server's own certificate.
@@ -81,6 +88,20 @@ impl Call<'_> {
         // Otherwise the right to read the metrics of nodes would allow commands in all containers.
         if is_upgrade { self.authorize_create().await } else { Ok(()) }
     }
+}
+
+/// True if a redirect may be passed to the client. It must lead to the same backend, because client-go sends its token to any host,
+/// and repeats its request on any path of the API.
+///
+/// Requests for HTML are exempt, so that logins on other hosts work in browsers. A page can send these anywhere without a redirect.
+pub(super) fn may_redirect(request: &Parts, response: &HeaderMap, links: &Links) -> bool {
+    let stays_inside = |location: &HeaderValue| {
+        let url = location.to_str();
+        url.is_ok_and(|url| links.stays_inside(request.uri.path(), links.rewrite(url).as_deref().unwrap_or(url)))
+    };
+    let mut locations = response.get_all(LOCATION).iter();
+    // Only the first location is rewritten.
+    names_html(&request.headers, ACCEPT) || (locations.next().is_none_or(stays_inside) && locations.next().is_none())
 }
 
 pub(super) fn with_links(

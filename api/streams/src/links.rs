@@ -44,6 +44,28 @@ impl Links {
         Some(if path.starts_with(&self.prefix) { path.to_owned() } else { format!("{}{path}", self.prefix) })
     }
 
+    /// True if a client that follows a redirect to `url` certainly stays below the prefix. `from` is the encoded path of its request.
+    pub fn stays_inside(&self, from: &str, url: &str) -> bool {
+        let path = url.split(['?', '#']).next().unwrap_or_default();
+        // Clients and proxies differ in how they resolve encoded dots and slashes, backslashes and tabs.
+        let has_escapes_and_parent = path.contains('%') && path.to_ascii_lowercase().replace("%2e", ".").contains("..");
+        if has_escapes_and_parent || path.contains(['\\', '\t']) {
+            return false;
+        }
+        if let Some(rest) = path.strip_prefix(&self.prefix) {
+            return (rest.is_empty() || rest.starts_with('/')) && never_leaves_root(rest.split('/'));
+        }
+        let has_scheme = path.split('/').next().is_some_and(|first| first.contains(':'));
+        if has_scheme || path.starts_with('/') {
+            return false;
+        }
+        // Segments are counted, because the client may have encoded the prefix differently.
+        let prefix_segments = self.prefix.split('/').count();
+        let Some(rest) = from.splitn(prefix_segments + 1, '/').nth(prefix_segments) else { return false };
+        let folder = rest.rsplit_once('/').map_or("", |(folder, _)| folder);
+        never_leaves_root(folder.split('/').chain(path.split('/')))
+    }
+
     /// Appends the attributes and the end of a tag, with rewritten URLs.
     fn write_attributes(&self, mut rest: &str, out: &mut Vec<u8>) {
         while let Some((before, after)) = rest.split_once('=') {
@@ -142,6 +164,16 @@ impl Page {
     }
 }
 
+/// False if the segments of a path lead above their starting point.
+fn never_leaves_root<'a>(mut segments: impl Iterator<Item = &'a str>) -> bool {
+    let depth = segments.try_fold(0_usize, |depth, segment| match segment {
+        ".." => depth.checked_sub(1),
+        "" | "." | "%2e" | "%2E" => Some(depth),
+        _ => Some(depth + 1),
+    });
+    depth.is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,5 +208,21 @@ mod tests {
         for html in others.into_iter().chain([long.as_str()]) {
             check(html, html);
         }
+    }
+
+    #[test]
+    fn redirects_are_resolved_against_the_request() {
+        let links = Links { prefix: "/p:80/proxy".into(), hosts: Vec::new() };
+        let stays = |url| links.stays_inside("/p%3A80/proxy/a%2Fb/page", url);
+        for url in ["/p:80/proxy", "/p:80/proxy/a/../b", "next", "../next", "a%20b", "./a:b", "?to=http://a/../.."] {
+            assert!(stays(url), "{url}");
+        }
+        for url in ["HTTP://host/", "http:a", "//host", "/other", "/p:80/proxy2", "/p:80/proxy//..", r"\\host"] {
+            assert!(!stays(url), "{url}");
+        }
+        for url in ["../..", "../../proxy/", "../%2E%2e", "..%2f..", "../.\t."] {
+            assert!(!stays(url), "{url}");
+        }
+        assert!(!links.stays_inside("/p:80/proxy", "exec"));
     }
 }

@@ -208,3 +208,14 @@ async fn a_proxied_upload_without_a_response_ends_when_its_user_is_blocked() {
     let head = read_head(&mut upload).await.unwrap();
     assert!(head.starts_with("HTTP/1.1 403"), "{head}");
 }
+
+#[tokio::test]
+async fn a_backend_cannot_configure_the_origin_of_the_api_in_a_browser() {
+    let server = server().await;
+    add_pod(&server, |_| response("200 OK\r\nservice-worker-allowed: /\r\nalt-svc: clear\r\nx-other: 1", "")).await;
+    let headers = server.admin().await.get("/api/v1/nodes/n/proxy/worker.js").await.headers;
+    assert_eq!(
+        ["service-worker-allowed", "alt-svc", "x-other"].map(|name| headers.contains_key(name)),
+        [false, false, true]
+    );
+}

@@ -1,7 +1,7 @@
 //! Links in the pages that a proxy returns.
 
 use super::*;
-use crate::handlers::proxy::with_links;
+use crate::handlers::proxy::{may_redirect, with_links};
 use api_streams::links::Links;
 
 #[tokio::test]
@@ -18,4 +18,21 @@ async fn the_pages_of_a_user_are_rewritten_in_turns() {
     let (pages, polls) = count_polls(futures::future::join_all((0..PAGES).map(rewrite))).await;
     assert!(pages.into_iter().all(|sent| sent.unwrap().to_bytes() == page("/proxy")));
     assert!(polls >= PAGES, "{polls} polls");
+}
+
+#[test]
+fn only_browsers_are_redirected_away_from_a_pod() {
+    let links = Links { prefix: "/proxy".into(), hosts: vec!["pod".into()] };
+    for (accept, locations, wanted) in [
+        ("*/*", &["/next"][..], true),
+        ("*/*", &["http://pod/next"], true),
+        ("*/*", &["http://pod/../secrets"], false),
+        ("*/*", &["next", "/secrets"], false),
+        ("application/json, */*", &["https://other/"], false),
+        ("text/html, */*", &["https://other/"], true),
+    ] {
+        let (request, ()) = ::http::Request::get("/proxy/").header("accept", accept).body(()).unwrap().into_parts();
+        let response = locations.iter().map(|url| (::http::header::LOCATION, url.parse().unwrap())).collect();
+        assert_eq!(may_redirect(&request, &response, &links), wanted, "{accept} {locations:?}");
+    }
 }

@@ -69,6 +69,13 @@ pub(crate) fn the_api_server_proxies_to_nodes_pods_and_services(cluster: &Cluste
         // The web server redirects to `/sub/`.
         cluster.until(&format!("kubectl get --raw {root}/sub"), &format!("<a href={root}/x>\n"))?;
     }
+    cluster.shell(
+        r##"kubectl exec proxied -- sh -c 'cd /www/cgi-bin
+            printf "#!/bin/sh\necho Status: 302 Found; echo Location: ../../../../secrets; echo" >away; chmod +x away'"##,
+    )?;
+    let away =
+        cluster.shell("kubectl get --raw /api/v1/namespaces/default/pods/proxied/proxy/cgi-bin/away 2>&1 || true")?;
+    ensure!(away.contains("attempted to redirect"), "{away}");
     let log = cluster.path("proxy.log");
     let echoed = cluster.shell(&format!(
         "log={}; timeout 90 kubectl proxy --port 0 >$log 2>&1 &
