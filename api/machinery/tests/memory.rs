@@ -55,6 +55,7 @@ fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     certificate_requests();
     matches_of_a_pattern();
     conflict_below_a_long_key();
+    cron_schedules_with_many_separators();
 }
 
 /// Regression test: a body of 126 KiB used 134 MiB, because each duplicate was recorded with its whole path.
@@ -217,4 +218,12 @@ fn conflict_below_a_long_key() {
     let (result, bytes) = peak(|| apply(&kind, Some(&live), &second, &author("two"), false));
     assert!(matches!(result, Err(Rejection::Conflict(_))));
     assert!(bytes < 50 * key.len(), "{bytes} bytes");
+}
+
+fn cron_schedules_with_many_separators() {
+    for separator in ["/", "-"] {
+        let text = filled("", separator, " * * * *");
+        let (parsed, bytes) = peak(|| api_machinery::cron::parse(&text));
+        assert!(parsed.is_err() && bytes < 4 * text.len(), "{bytes} bytes");
+    }
 }

@@ -249,7 +249,7 @@ fn without_leading_zeros(address: &str) -> String {
         "" if !number.is_empty() => "0".to_owned(),
         number => number.to_owned(),
     };
-    format!("{head}{}", numbers.split('.').map(trim).collect::<Vec<_>>().join("."))
+    format!("{head}{}", numbers.splitn(5, '.').map(trim).collect::<Vec<_>>().join("."))
 }
 
 /// An address that can belong to a host: not unspecified, loopback or link-local.

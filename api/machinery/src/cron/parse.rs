@@ -85,8 +85,8 @@ fn values(text: &str, field: &Field) -> Result<(u64, bool), String> {
 
 /// Parses a number, a range, or either with a step, as `1-5/2`.
 fn range(text: &str, field: &Field) -> Result<(u64, bool), String> {
-    let parts: Vec<&str> = text.split('/').collect();
-    let bounds: Vec<&str> = parts[0].split('-').collect();
+    let parts: Vec<&str> = text.splitn(3, '/').collect();
+    let bounds: Vec<&str> = parts[0].splitn(3, '-').collect();
     let is_star = matches!(bounds[0], "*" | "?");
     let (start, mut end) = match bounds[..] {
         _ if is_star => (field.min, field.max),

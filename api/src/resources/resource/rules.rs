@@ -77,7 +77,7 @@ pub(super) fn pool_name(name: &str, path: &Path, errors: &mut ErrorList) {
 
 /// The name of an attribute or capacity: an identifier as in C, with an optional domain before it.
 pub(super) fn qualified_name(name: &str, path: &Path, errors: &mut ErrorList) {
-    let parts: Vec<&str> = name.split('/').collect();
+    let parts: Vec<&str> = name.splitn(3, '/').collect();
     match parts[..] {
         [name] => identifier(name, path, errors),
         [domain, name] => {

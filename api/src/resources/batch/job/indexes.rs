@@ -40,7 +40,7 @@ pub(super) fn overlap(a: &str, b: &str, completions: i64) -> Option<i64> {
 }
 
 fn parse(part: &str, completions: i64) -> Result<Interval, String> {
-    let bounds: Vec<&str> = part.split('-').collect();
+    let bounds: Vec<&str> = part.splitn(3, '-').collect();
     let number = |text: &str| {
         let number: i64 =
             text.parse().map_err(|_| format!("cannot convert string to integer for index: \"{text}\""))?;

@@ -116,7 +116,7 @@ pub(super) fn validate_references(object: &Value, names: &Names<'_>, path: &Path
 }
 
 pub(super) fn validate_reference(name: &str, names: &Names<'_>, path: &Path, errors: &mut ErrorList) {
-    let parts: Vec<&str> = name.split('/').collect();
+    let parts: Vec<&str> = name.splitn(3, '/').collect();
     let is_known = match parts[..] {
         [request] => names.contains_key(request),
         [request, alternative] => names.get(request).is_some_and(|known| known.contains(alternative)),
