@@ -5,6 +5,7 @@ use crate::objects::{
     next_available_seconds, uid,
 };
 use crate::ownership::check_selected;
+use api_client::errors::ignore_too_large;
 use api_client::events::Level;
 use api_client::{Informer, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
@@ -197,7 +198,7 @@ pub(crate) async fn evict(
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
         "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
     });
-    patch_condition(client, pod, condition).await?;
+    ignore_too_large(patch_condition(client, pod, condition).await)?;
     delete_exactly(&api_of(client, pod), &pod.metadata).await
 }
 
@@ -250,5 +251,18 @@ mod tests {
         let pod = json!(from_template(&owner, crate::testing::typed(json!({"metadata": metadata}))));
         let fields: std::collections::BTreeSet<_> = pod["metadata"].as_object().unwrap().keys().collect();
         assert_eq!(Vec::from_iter(fields), ["annotations", "finalizers", "generateName", "labels", "ownerReferences"]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_is_too_large_for_another_condition_is_evicted() {
+        const POD: &str = "/api/v1/namespaces/a/pods/p";
+        let pod = json!({"metadata": {"namespace": "a", "name": "p"}});
+        let server = api_client::testing::Server::with([(POD, pod)]);
+        let (own, pod) = (server.clone(), crate::testing::typed(server.get(POD).unwrap()));
+        let client = crate::testing::client_with(&server, move |method, _| {
+            own.fail_requests((method == "PATCH").then_some(413))
+        });
+        evict(&client, &pod, "", "", Timestamp::now()).await.unwrap();
+        assert_eq!(server.get(POD), None);
     }
 }

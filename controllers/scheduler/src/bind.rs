@@ -3,7 +3,7 @@
 use crate::plugins::default_preemption::PREEMPTION_REASON;
 use crate::pod_info::{PodInfo, nominated_node};
 use api_client::Poster;
-use api_client::errors::is_too_large;
+use api_client::errors::{ignore_too_large, is_too_large};
 use api_client::events::condition_message;
 use api_client::leader::NotLeading;
 use jiff::Timestamp;
@@ -159,7 +159,7 @@ pub(crate) async fn preempt(client: &Client, victim: &PodInfo, profile: &str) ->
         "lastTransitionTime": Time(Timestamp::now()), "observedGeneration": victim.pod.metadata.generation,
     });
     let patch = json!({ "metadata": { "uid": victim.uid() }, "status": { "conditions": [condition] } });
-    patch_status(client, victim, patch).await?;
+    ignore_too_large(patch_status(client, victim, patch).await)?;
     let same_pod = Preconditions { uid: victim.pod.metadata.uid.clone(), resource_version: None };
     unless_outdated(pods(client, victim).delete(victim.name(), &DeleteParams::default().preconditions(same_pod)).await)
 }
@@ -275,5 +275,19 @@ mod tests {
             assert!(!is_bound_after(vec![response], "p").await);
             assert_eq!(start.elapsed(), Duration::ZERO);
         }
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_is_too_large_for_another_condition_is_preempted() {
+        const PATH: &str = "/api/v1/namespaces/a/pods/p";
+        let (victim, server) = (pod("p"), Server::default());
+        server.put(PATH, json!(&*victim.pod));
+        let own = server.clone();
+        let service = tower::ServiceExt::map_request(server.service(), move |request: http::Request<Body>| {
+            own.fail_requests((request.method() == http::Method::PATCH).then_some(413));
+            request
+        });
+        preempt(&Client::new(service, "a"), &victim, "default").await.unwrap();
+        assert_eq!(server.get(PATH), None);
     }
 }

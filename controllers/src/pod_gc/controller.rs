@@ -5,7 +5,7 @@ use crate::objects::{ignore_gone_or_changed, is_finished, name};
 use crate::{Context, Informers};
 use api_client::Key;
 use api_client::Queue;
-use api_client::errors::is_too_large;
+use api_client::errors::ignore_too_large;
 use api_client::worker::{self, Next};
 use api_machinery::names::is_dns1123_subdomain;
 use jiff::Timestamp;
@@ -107,11 +107,8 @@ impl Collector {
                 }]);
             }
             let patch = Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": status }));
-            match pods.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await {
-                // A retry would fail, too.
-                Err(Error::Api(status)) if is_too_large(&status) => {}
-                patched => ignore_gone_or_changed(patched)?,
-            }
+            let patched = pods.patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await;
+            ignore_too_large(ignore_gone_or_changed(patched))?;
         }
         let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
         let parameters = DeleteParams {
