@@ -30,6 +30,7 @@ mod quotas;
 mod reads;
 mod security;
 mod services;
+mod size_reserve;
 mod storage;
 mod stored_bytes;
 mod subresources;

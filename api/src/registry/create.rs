@@ -7,7 +7,7 @@ use super::metadata::{self, GENERATED_NAME_ATTEMPTS_MAX};
 use super::ownership::validate_metadata;
 use super::strategy::{Claim, Cx, Reservation, WriteOutcome};
 use super::update::Part;
-use super::{Registry, Written, typed_size};
+use super::{Registry, Written, size_reserve, typed_size};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
 use crate::http::context::WARNINGS_MAX;
@@ -90,11 +90,15 @@ impl Registry {
         let defaults = self.set_defaults(cx, kind, object)?;
         let is_shown = cx.dry_run || Request::new(self, kind, cx, Operation::Create, object).is_some();
         let mut owners = if is_shown { None } else { kind.first_owners(cx, object) };
-        if owners.is_none() {
-            kind.record(cx, Part::Main, None, object);
-        }
+        let managed_fields = match &owners {
+            Some(json) => self.memory().reserve(cx.user.owner(), json.len())?,
+            None => {
+                kind.record(cx, Part::Main, None, object);
+                self.reserve_managed_fields(cx, object, None)?
+            }
+        };
         let mut memory = admission::create(self, kind, cx, object).await?;
-        memory.extend(Some(defaults).filter(Reserved::is_counted));
+        memory.extend([defaults, managed_fields].into_iter().filter(Reserved::is_counted));
         if let Some(request) = Request::new(self, kind, cx, Operation::Create, object) {
             show_owners(object, owners.take().as_deref());
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
@@ -224,6 +228,9 @@ impl Registry {
         };
         let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
         let encoded = store.encode(scope, name, new, owners).map_err(failure)?;
+        if encoded.bytes() > size_reserve::bytes_max(kind, cx, Part::Main) {
+            return Err(failure(StorageError::TOO_LARGE));
+        }
         let is_easy_to_restore = matches!(storable, Cow::Borrowed(_)) && encoded.bytes() <= BRIEF_OBJECT_BYTES_MAX;
         drop(storable);
         for _ in 0..CHARGES_MAX {

@@ -91,6 +91,22 @@ impl Registry {
         self.memory.reserve(cx.user.owner(), measure(object).saturating_sub(bytes_before))
     }
 
+    /// Reserves the memory that a write has added to `managedFields`. Their escaped keys can be seven times as long as the body.
+    pub(super) fn reserve_managed_fields(
+        &self,
+        cx: &Cx<'_>,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Result<Reserved, Status> {
+        let measure = |object: &Value| memory_bytes(&object["metadata"]["managedFields"]);
+        let mut bytes = measure(new);
+        if bytes >= COUNTED_BYTES_MIN {
+            bytes = bytes.saturating_sub(old.map_or(0, measure));
+        }
+        // Capped, so that it fits beside the largest body and stored object on an idle server.
+        self.memory.reserve(cx.user.owner(), bytes.min(DECODED_BYTES_MAX))
+    }
+
     /// As [`Self::decode`], without waiting for a turn. Also returns the approximate memory in bytes that the object uses.
     pub(crate) fn decode_measured(
         &self,

@@ -11,7 +11,7 @@ use super::memory::Reserved;
 use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
-use super::{Registry, Written, typed_size, write_threads};
+use super::{Registry, Written, size_reserve, typed_size, write_threads};
 use crate::admission::{self, Charges, Operation, dynamic};
 use crate::resources::lifecycle::old_in_new_notation;
 use api_machinery::apply;
@@ -48,7 +48,8 @@ struct Next {
     warnings: Vec<String>,
     claims: Reservation,
     charges: Charges,
-    defaults: Option<Reserved>,
+    /// Memory of the new defaults and `managedFields`.
+    added_memory: Option<[Reserved; 2]>,
 }
 
 impl Next {
@@ -86,6 +87,7 @@ impl Registry {
     ) -> Result<Written, Status> {
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
+        edit.limit_size(size_reserve::bytes_max(kind, cx, part));
         let mut has_owners = true;
         loop {
             let current = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
@@ -109,7 +111,7 @@ impl Registry {
                 next => next,
             };
             drop(old);
-            let Next { mut value, delete, warnings, claims, mut charges, defaults } = match next {
+            let Next { mut value, delete, warnings, claims, mut charges, added_memory } = match next {
                 Ok(next) => next,
                 // The error can be the result of an old state.
                 Err(status) if !edit.refresh().await.map_err(fail)? => return Err(status),
@@ -130,7 +132,7 @@ impl Registry {
             let (change, released) =
                 if delete { (Change::Delete, Some(value)) } else { (self.change_to(kind, cx, value).await?, None) };
             // A new state is encoded before the write begins to wait.
-            let _memory = released.as_ref().map(|_| (memory, defaults));
+            let _memory = released.as_ref().map(|_| (memory, added_memory));
             let written = edit.write_with(change, kind.ttl(), charges.companions()).await;
             drop(charges);
             let outcome = match &written {
@@ -199,6 +201,10 @@ impl Registry {
         set_scope(kind, cx.namespace, &mut new)?;
         let defaults = if part == Part::Exact { None } else { Some(self.set_defaults(cx, kind, &mut new)?) };
         kind.record(cx, part, Some(old), &mut new);
+        let added_memory = match defaults {
+            Some(defaults) => Some([defaults, self.reserve_managed_fields(cx, &new, Some(old))?]),
+            None => None,
+        };
         if part != Part::Exact {
             admission::update(self, kind, cx, part, &mut new, old).await?;
         }
@@ -219,7 +225,7 @@ impl Registry {
         match self.finish(kind, cx, name, part, &mut new, old).await {
             Ok((warnings, charges)) => {
                 let delete = is_released(kind, &new, old);
-                Ok(Next { value: new, delete, warnings, claims, charges, defaults })
+                Ok(Next { value: new, delete, warnings, claims, charges, added_memory })
             }
             Err(status) => {
                 finish_claims(claims, WriteOutcome::Failed).await;

@@ -92,6 +92,8 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    pub const TOO_LARGE: Self = Self::Store(store_client::Error::REQUEST_TOO_LARGE);
+
     /// True if a write that failed with this error may still have taken effect.
     pub fn outcome_unknown(&self) -> bool {
         // Unlike the built-in store, etcd applies the write that exceeds its quota, and can stop after it has proposed a write.

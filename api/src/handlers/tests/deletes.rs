@@ -288,22 +288,6 @@ async fn finalizers_of_leases_and_webhooks_need_no_domain() {
 }
 
 #[tokio::test]
-async fn a_pod_that_is_too_large_to_be_marked_is_deleted_without_a_grace_period() {
-    const STORE_BYTES_MAX: usize = 1_536 * 1024;
-    let server = Server::start().await;
-    let mut object = pod("p");
-    // The first pod that fits is closer to the limit than the length of a deletionTimestamp.
-    for unused_bytes in (512..8_192).step_by(32) {
-        object["spec"]["containers"][0]["args"] = json!(["x".repeat(STORE_BYTES_MAX - unused_bytes)]);
-        if server.post(PODS, &object).await.code == 201 {
-            break;
-        }
-    }
-    server.delete(&format!("{PODS}/p")).await.expect(200);
-    assert_eq!(server.get(&format!("{PODS}/p")).await.code, 404);
-}
-
-#[tokio::test]
 async fn long_preconditions_count_toward_the_memory_of_requests() {
     let server = Server::start().await;
     let created = server.post(MAPS, &map("a")).await.expect(201);
@@ -340,23 +324,4 @@ async fn a_forced_deletion_marks_a_terminating_pod_again_unless_it_has_ended() {
 async fn the_namespace_with_the_resolved_network_policies_cannot_be_deleted() {
     let server = Server::start().await;
     assert_eq!(server.delete("/api/v1/namespaces/kube-node-lease").await.code, 403);
-}
-
-#[tokio::test]
-async fn oversized_pods_do_not_stop_the_deletion_of_a_collection() {
-    let (server, mut large) = (Server::start().await, pod("a0"));
-    large["spec"]["nodeName"] = "n".into();
-    for unused in (512..8_192).step_by(32) {
-        large["spec"]["containers"][0]["args"] = json!(["x".repeat(1_536 * 1024 - unused)]);
-        if server.post(PODS, &large).await.code == 201 {
-            break;
-        }
-    }
-    for number in 1..8 {
-        large["metadata"]["name"] = format!("a{number}").into();
-        server.post(PODS, &large).await.expect(201);
-    }
-    server.post(PODS, &pod("z")).await.expect(201);
-    assert!(server.delete(PODS).await.rejection().2.contains("too large"));
-    assert_eq!(server.get(&format!("{PODS}/z")).await.code, 404);
 }

@@ -116,3 +116,27 @@ async fn the_managed_fields_of_all_templates_in_a_workload_share_a_limit() {
         }
     }
 }
+
+#[tokio::test]
+async fn new_managed_fields_count_toward_the_memory_of_requests() {
+    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+    let server = Server::start().await;
+    server.post(ACCOUNTS, &json!({"metadata": {"name": "old"}, "secrets": [{"name": "s"}]})).await.expect(201);
+    let bytes = 4 * api_machinery::codec::DECODED_BYTES_MAX;
+    let _all = server.handlers.registry.memory().reserve(server.user.owner(), bytes).unwrap();
+    // In the key of a list item, `<` takes six bytes.
+    for (character, wanted) in [("<", [429; 5]), ("a", [201, 201, 200, 200, 201])] {
+        let account = |name: &str| {
+            json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name},
+                "secrets": [{"name": character.repeat(100_000)}]})
+        };
+        let replies = [
+            server.post(&format!("{ACCOUNTS}?dryRun=All"), &account("new")).await,
+            server.apply(&format!("{ACCOUNTS}/new"), "fieldManager=m&dryRun=All", &account("new")).await,
+            server.apply(&format!("{ACCOUNTS}/old"), "fieldManager=m&dryRun=All", &account("old")).await,
+            server.put(&format!("{ACCOUNTS}/old"), &account("old")).await,
+            server.post(ACCOUNTS, &account("new")).await,
+        ];
+        assert_eq!(replies.map(|reply| reply.code), wanted);
+    }
+}

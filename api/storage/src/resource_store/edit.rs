@@ -29,6 +29,7 @@ pub struct Edit<'a> {
     /// False if the state is from the cache and may be old.
     is_fresh: bool,
     attempts_left: u32,
+    bytes_max: usize,
 }
 
 impl ResourceStore {
@@ -43,7 +44,15 @@ impl ResourceStore {
                 None => return Err(StorageError::NotFound { key: display_key }),
             },
         };
-        Ok(Edit { store: self, key, display_key, current, is_fresh, attempts_left: ATTEMPTS_MAX })
+        Ok(Edit {
+            store: self,
+            key,
+            display_key,
+            current,
+            is_fresh,
+            attempts_left: ATTEMPTS_MAX,
+            bytes_max: usize::MAX,
+        })
     }
 }
 
@@ -51,6 +60,11 @@ impl Edit<'_> {
     /// The state that the change starts from.
     pub fn current(&self) -> &Arc<Stored> {
         &self.current
+    }
+
+    /// Rejects writes that grow the encoded object beyond this size, with the error of the store for a request that is too large.
+    pub fn limit_size(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
     }
 
     /// Makes sure that the state is the current one. Returns true if it was old: the caller must start again.
@@ -107,6 +121,9 @@ impl Edit<'_> {
             let object = Arc::clone(&self.current);
             return Ok((!self.refresh().await?).then_some(Updated { object, outcome: Outcome::Unchanged }));
         };
+        if envelope.len() > self.bytes_max.max(self.current.envelope().len()) {
+            return if self.refresh().await? { Ok(None) } else { Err(StorageError::TOO_LARGE) };
+        }
         let (value, encrypted_with) = transformer.seal(&self.key, &envelope);
         let put = store.put(&self.key, revision, value, ttl, companions).await?;
         let put = match put.map(|revision| store.stored(self.key.clone(), (envelope, encrypted_with), revision)) {
