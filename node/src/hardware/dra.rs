@@ -142,14 +142,21 @@ impl Dra {
     }
 
     /// A claim is deallocated when its pod has ended, which can be before the driver has unprepared it.
+    /// After the restore of a backup, the API server can also lack the allocation of a running pod.
     fn check_previous_users(&self, claim: &Claim, roster: &Roster) -> Result<(), String> {
-        let active = roster.active();
-        let mut ended = self.records.all();
-        ended.retain(|holder, _| active.iter().all(|pod| uid(pod) != holder));
-        match ended.values().flat_map(|claims| claims.values()).find(|old| claim.must_wait_for(old)) {
-            Some(_) => Err(format!("ResourceClaim {}: its previous user is not unprepared yet", claim.id.name)),
-            None => Ok(()),
+        let (active, name) = (roster.active(), &claim.id.name);
+        for (holder, claims) in self.records.all() {
+            let is_active = active.iter().any(|pod| uid(pod) == holder);
+            if is_active && claims.values().any(|old| claim.conflicts_with(old)) {
+                return Err(format!(
+                    "ResourceClaim {name}: its allocation conflicts with an earlier one of the pod with UID {holder}"
+                ));
+            }
+            if !is_active && claims.values().any(|old| claim.must_wait_for(old)) {
+                return Err(format!("ResourceClaim {name}: its previous user is not unprepared yet"));
+            }
         }
+        Ok(())
     }
 
     fn claims_of(&self, pod_uid: &str) -> Claims {

@@ -3,7 +3,7 @@
 use super::dra_api::{ClaimId, PreparedDevice};
 use crate::pods::observed::uid;
 use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaimStatus};
-use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, ResourceClaim};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,9 @@ pub(super) struct Claim {
     pub(super) id: ClaimId,
     /// Driver, pool and name of each device.
     allocated: BTreeSet<[String; 3]>,
+    /// The devices that are allocated without `adminAccess` or `shareID`. Empty in the records of older releases.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    exclusive: BTreeSet<[String; 3]>,
     /// `None` until all drivers have prepared the claim.
     pub(super) prepared: Option<Vec<PreparedDevice>>,
 }
@@ -49,9 +52,12 @@ impl Claim {
         }
         let allocation = status.allocation.ok_or_else(|| format!("ResourceClaim {name}: not allocated"))?;
         let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default();
+        let device = |one: &DeviceRequestAllocationResult| [&one.driver, &one.pool, &one.device].map(String::clone);
+        let exclusive = results.iter().filter(|one| one.admin_access != Some(true) && one.share_id.is_none());
         Ok(Self {
             id: ClaimId { namespace, uid: claim_uid, name: name.to_owned() },
-            allocated: results.into_iter().map(|one| [one.driver, one.pool, one.device]).collect(),
+            allocated: results.iter().map(device).collect(),
+            exclusive: exclusive.map(device).collect(),
             prepared: None,
         })
     }
@@ -66,6 +72,14 @@ impl Claim {
         match self.id == old.id {
             true => self.allocated != old.allocated,
             false => !self.allocated.is_disjoint(&old.allocated),
+        }
+    }
+
+    /// True if both claims hold a device exclusively, or if they are different allocations of one claim.
+    pub(super) fn conflicts_with(&self, active: &Self) -> bool {
+        match self.id == active.id {
+            true => self.allocated != active.allocated,
+            false => !self.exclusive.is_disjoint(&active.exclusive),
         }
     }
 }

@@ -207,3 +207,32 @@ async fn the_slices_of_a_driver_are_deleted_once_when_it_has_been_gone_for_a_whi
     restarted.delete_abandoned_slices(Instant::now() + ABSENCE_MAX).await;
     assert!(deleted().len() == 2 && deleted()[1].ends_with("spec.driver=d.io"), "{:?}", deleted());
 }
+
+/// After a restore, the scheduler can allocate a device again that a running pod still has.
+#[tokio::test]
+async fn a_device_of_a_running_pod_is_prepared_for_another_claim_only_if_it_may_be_shared() {
+    for (name, field, value, is_prepared) in [
+        ("d", "adminAccess", json!(false), false),
+        ("d", "adminAccess", json!(true), true),
+        ("d", "shareID", json!("1"), true),
+        ("d", "device", json!("other"), true),
+        ("c", "device", json!("other"), false),
+    ] {
+        let (root, (_, mut second)) = (tempfile::tempdir().unwrap(), claim(name));
+        let result = &mut second["status"]["allocation"]["devices"]["results"][0];
+        result["device"] = "c".into();
+        result[field] = value;
+        let (roster, _server) = (crate::pods::roster::Roster::default(), driver(root.path()));
+        // Each call has a new `Dra`, as after a restart of the agent.
+        let prepare = async |pod: Value, claim: Value| {
+            let dra = Dra::new(FakeApi::new([("resourceclaims", claim)]).client(), root.path(), "n1");
+            let socket = root.path().join("plugins_registry/dra.sock");
+            let _registered = dra.drivers.register("d.io", &["v1.DRAPlugin".to_owned()], socket).unwrap();
+            let pod = std::sync::Arc::new(serde_json::from_value(pod).unwrap());
+            roster.add(std::sync::Arc::clone(&pod), Default::default());
+            dra.prepare(&pod, &roster).await
+        };
+        prepare(user("a", "c"), claim("c").1).await.unwrap();
+        assert_eq!(prepare(user("b", name), second).await.is_ok(), is_prepared, "{name} with {field}");
+    }
+}
