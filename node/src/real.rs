@@ -114,14 +114,13 @@ async fn try_to_start(
     let runtime = match engine {
         Engine::Socket(socket) => node_cri::Client::connect(&socket),
         Engine::Own { directory, tools, network, mirrors, images } => {
-            let settings = Settings { has_installed_cni: network.is_none(), mirrors };
-            let containerd = configure_containerd(&directory, tools, &settings)?;
+            let containerd = configure_containerd(&directory, tools, network.is_none(), mirrors)?;
             let runtime = node_cri::Client::connect(&containerd.socket());
             run_containerd(&containerd, supervisor);
             containerd.ready(&runtime).await?;
             tracing::info!(socket = %containerd.socket().display(), "containerd is ready");
             containerd.importer().import_folder(&images).await;
-            let mut runtime = runtime.supervised(containerd.importer());
+            let mut runtime = runtime.supervised(containerd.importer()).with_budget(containerd.config_bytes_max());
             if let Some(peers) = network {
                 runtime = runtime.restricting_sources();
                 pod_network::start(peers, &options.node_name, containerd, runtime.clone(), supervisor);
@@ -138,9 +137,15 @@ async fn try_to_start(
     Ok(())
 }
 
-fn configure_containerd(directory: &Path, tools: Tools, settings: &Settings) -> std::io::Result<Containerd> {
+fn configure_containerd(
+    directory: &Path,
+    tools: Tools,
+    has_installed_cni: bool,
+    mirrors: Vec<Mirror>,
+) -> std::io::Result<Containerd> {
     state_folder::prepare(directory, Path::new(state_folder::PARENT))?;
-    Containerd::configure(directory, tools, settings)
+    let memory_bytes = daemon::memory::usable_bytes().unwrap_or(0);
+    Containerd::configure(directory, tools, &Settings { has_installed_cni, mirrors, memory_bytes })
 }
 
 /// Runs containerd until the supervisor's token is cancelled, then stops it gracefully.

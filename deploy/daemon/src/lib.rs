@@ -13,6 +13,7 @@ pub mod gather;
 pub mod hop_by_hop;
 pub mod keepalive;
 pub mod logs;
+pub mod memory;
 pub mod metrics;
 pub mod resolver;
 pub mod signals;

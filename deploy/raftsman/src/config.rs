@@ -4,7 +4,6 @@ mod access;
 mod audit;
 mod dual_stack;
 mod etcd;
-mod memory;
 mod pods;
 mod settings;
 
@@ -225,7 +224,8 @@ impl Settings {
             service_cidr: self.service_cidr.unwrap_or_else(|| "10.96.0.0/16".parse().expect("a literal network")),
             node_ports: parse_ports(self.service_node_port_range.as_deref().unwrap_or("30000-32767"))?,
             priority_and_fairness: self.enable_priority_and_fairness.unwrap_or(true),
-            stored_bytes_max: self.max_stored_bytes.unwrap_or_else(memory::default_stored_bytes_max),
+            // 0, for no limit, if the memory is unknown.
+            stored_bytes_max: self.max_stored_bytes.unwrap_or_else(|| daemon::memory::usable_bytes().unwrap_or(0) / 4),
             runtime_config: api::runtime_config::RuntimeConfig::parse(&self.runtime_config)
                 .context("--runtime-config")?,
             access,

@@ -3,6 +3,7 @@
 //! It connects when needed and reconnects after a restart of the runtime. It does not use the event stream of CRI,
 //! which many runtimes lack. Like the generic PLEG of kubelet, it finds changes by listing all pods once per second.
 
+mod budget;
 mod convert;
 mod exec;
 mod frames;
@@ -66,6 +67,9 @@ pub struct Client {
     pause_import: Arc<tokio::sync::Mutex<()>>,
     pin_locks: Arc<pins::Locks>,
     restricts_sources: bool,
+    budget: Arc<budget::Budget>,
+    /// `None` if the budget is not enforced.
+    config_bytes_max: Option<u64>,
 }
 
 impl Client {
@@ -92,6 +96,8 @@ impl Client {
             pause_import: Arc::default(),
             pin_locks: Arc::default(),
             restricts_sources: false,
+            budget: Arc::default(),
+            config_bytes_max: None,
         }
     }
 
@@ -104,6 +110,12 @@ impl Client {
     /// The runtime must be a containerd.
     pub fn restricting_sources(self) -> Self {
         Self { restricts_sources: true, ..self }
+    }
+
+    /// Limits the total size and the number of the containers of each namespace, and the size of each sandbox.
+    /// [`Self::watch`] must run, because it finds the removed containers.
+    pub fn with_budget(self, config_bytes_max: u64) -> Self {
+        Self { config_bytes_max: Some(config_bytes_max), ..self }
     }
 
     fn runtime(&self) -> RuntimeServiceClient<Channel> {
@@ -200,6 +212,8 @@ impl Runtime for Client {
     }
 
     async fn run_pod_sandbox(&self, config: &SandboxConfig) -> Result<String> {
+        let converted = convert::sandbox_config(config);
+        self.check_sandbox_size(&converted)?;
         // `crictl rmi --prune` can remove this image, and no registry has it.
         if let Some(importer) = &self.importer
             && self.image_status(PAUSE_IMAGE).await?.is_none()
@@ -213,10 +227,8 @@ impl Runtime for Client {
                 .map_err(|_| error(Status::deadline_exceeded(EXPIRED)))??;
         }
         self.pin(PAUSE_IMAGE).await?;
-        let request = proto::RunPodSandboxRequest {
-            config: Some(convert::sandbox_config(config)),
-            runtime_handler: config.runtime_handler.clone(),
-        };
+        let request =
+            proto::RunPodSandboxRequest { config: Some(converted), runtime_handler: config.runtime_handler.clone() };
         let response = call(request, SANDBOX_TIMEOUT, async |call| self.runtime().run_pod_sandbox(call).await).await?;
         Ok(response.pod_sandbox_id)
     }
@@ -260,6 +272,8 @@ impl Runtime for Client {
     }
 
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
+        let mut converted = convert::container_config(config, pod);
+        let _charge = self.charge(&mut converted).await?;
         if self.restricts_sources {
             self.restrict_sources(sandbox).await?;
             if config.security.needs_frame_filter {
@@ -269,7 +283,7 @@ impl Runtime for Client {
         self.pin(&config.image).await?;
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
-            config: Some(convert::container_config(config, pod)),
+            config: Some(converted),
             sandbox_config: Some(convert::sandbox_config(pod)),
         };
         let response = call(request, CALL_TIMEOUT, async |call| self.runtime().create_container(call).await).await?;

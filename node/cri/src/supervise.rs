@@ -39,6 +39,8 @@ pub struct Settings {
     /// True to use the CNI plugin that is installed on the machine, instead of [`Containerd::use_bridge`].
     pub has_installed_cni: bool,
     pub mirrors: Vec<Mirror>,
+    /// The usable memory of the machine, from which the limits of containerd are derived. 0 if it is unknown.
+    pub memory_bytes: u64,
 }
 
 /// A configured containerd.
@@ -47,6 +49,7 @@ pub struct Containerd {
     directory: PathBuf,
     tools: Tools,
     snapshotter: &'static str,
+    memory_bytes: u64,
 }
 
 impl Containerd {
@@ -66,7 +69,7 @@ impl Containerd {
         };
         let text = config::containerd(directory, cni, snapshotter, config::can_lower_oom());
         std::fs::write(directory.join("config.toml"), text)?;
-        Ok(Self { directory: directory.to_owned(), tools, snapshotter })
+        Ok(Self { directory: directory.to_owned(), tools, snapshotter, memory_bytes: settings.memory_bytes })
     }
 
     /// Connects new pods to a bridge. containerd notices the changed file, which also stays for its next start.
@@ -86,6 +89,11 @@ impl Containerd {
         config::socket(&self.directory)
     }
 
+    /// The limit for [`Client::with_budget`] that keeps containerd within its memory.
+    pub fn config_bytes_max(&self) -> u64 {
+        memory::config_bytes_max(self.memory_bytes)
+    }
+
     pub fn importer(&self) -> Importer {
         Importer {
             ctr: self.tools.ctr.clone(),
@@ -98,6 +106,7 @@ impl Containerd {
     /// Runs containerd until the token is cancelled, and restarts it if it ends. Containers keep running.
     pub async fn run(self, token: CancellationToken) {
         let (client, mut backoff) = (Client::connect(&self.socket()), BACKOFF_MIN);
+        let growth_bytes_max = memory::growth_bytes_max(self.memory_bytes);
         process::end_predecessor(&self.directory).await;
         loop {
             let ready = async {
@@ -107,8 +116,7 @@ impl Containerd {
                 // Only failed starts lengthen the delay, because tenants can crash a running containerd again and again.
                 backoff = BACKOFF_MIN;
             };
-            let ended =
-                process::run(&self.tools.containerd, &self.directory, ready, memory::growth_bytes_max(), &token).await;
+            let ended = process::run(&self.tools.containerd, &self.directory, ready, growth_bytes_max, &token).await;
             if token.is_cancelled() {
                 return;
             }

@@ -164,6 +164,7 @@ async fn scenario(directory: &Path) {
 
     a_host_port_does_not_take_over_the_dns_addresses(&client, &pod).await;
     stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
+    large_configurations_are_limited(&client, &pod, directory).await;
     let client = client.supervised(importer.clone());
     a_removed_pause_image_is_imported_again(&client, &pod).await;
     images_with_huge_user_names_are_removed(&client, &importer).await;
@@ -175,6 +176,36 @@ async fn scenario(directory: &Path) {
     hostile_images::a_moved_tag_does_not_replace_the_files_of_another_image(&client, &pod, directory).await;
     stop.cancel();
     runtime.await.unwrap();
+}
+
+async fn large_configurations_are_limited(client: &Client, pod: &SandboxConfig, directory: &Path) {
+    // 600 KB in JSON.
+    let (long, client) = ("<".repeat(100_000), client.clone().with_budget(1 << 20));
+    let mut padded = pod.clone();
+    padded.dns.options.push(long.clone());
+    assert!(client.run_pod_sandbox(&padded).await.unwrap_err().message.contains("dnsConfig"));
+
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    let [first, second] = ["first", "second"].map(|name| ContainerConfig {
+        name: name.to_owned(),
+        image: PAUSE_IMAGE.to_owned(),
+        envs: vec![("A".to_owned(), long.clone())],
+        ..ContainerConfig::default()
+    });
+    let mut groups = first.clone();
+    groups.security.supplemental_groups = vec![100; 100_000];
+    assert!(client.create_container(&sandbox, &groups, pod).await.unwrap_err().message.contains("too large"));
+    let restart = ContainerConfig { attempt: 1, ..first.clone() };
+    let first = client.create_container(&sandbox, &first, pod).await.unwrap();
+    let restarted = Client::connect(&directory.join("containerd.sock")).with_budget(1 << 20);
+    for client in [&client, &restarted] {
+        assert!(client.create_container(&sandbox, &second, pod).await.unwrap_err().message.contains("too large"));
+    }
+    let restart = client.create_container(&sandbox, &restart, pod).await.unwrap();
+    client.remove_container(&restart).await.unwrap();
+    client.remove_container(&first).await.unwrap();
+    until(|| async { client.create_container(&sandbox, &second, pod).await.ok() }).await.unwrap();
+    remove_sandbox(&client, &sandbox).await;
 }
 
 async fn a_removed_pause_image_is_imported_again(client: &Client, pod: &SandboxConfig) {

@@ -5,7 +5,7 @@ use crate::agent::StartError;
 use crate::cgroups;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
-use node_cri::supervise::{Containerd, Settings, Tools};
+use node_cri::supervise::{Containerd, Tools};
 use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ const STOP_MAX: Duration = Duration::from_secs(15);
 /// # Errors
 /// containerd does not start, or a pod cannot be stopped. The other pods are stopped in any case.
 pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: bool) -> Result<usize, StartError> {
-    let containerd = configure_containerd(directory, tools, &Settings { has_installed_cni, ..Settings::default() })?;
+    let containerd = configure_containerd(directory, tools, has_installed_cni, Vec::new())?;
     let runtime = Client::connect(&containerd.socket());
     let supervisor = Supervisor::new();
     run_containerd(&containerd, &supervisor);

@@ -1,6 +1,6 @@
 //! Detects changed pods by listing the ready sandboxes and all containers periodically.
 
-use super::{Client, convert, proto};
+use super::{Client, convert};
 use crate::types::{Change, LABEL_POD_UID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl Client {
             let uid = sandbox.metadata.unwrap_or_default().uid;
             seen.entry(uid).or_default().insert(sandbox.id, sandbox.state);
         }
-        for mut container in self.containers(proto::ContainerFilter::default()).await? {
+        for mut container in self.list_and_count_containers().await? {
             if let Some(uid) = container.labels.remove(LABEL_POD_UID) {
                 seen.entry(uid).or_default().insert(container.id, container.state);
             }

@@ -5,17 +5,23 @@
 
 use std::time::Duration;
 
-/// containerd may grow by the machine's memory divided by this.
+/// containerd may grow by the usable memory divided by this.
 const MEMORY_DIVISOR: u64 = 8;
 /// The limit on small machines.
 const LIMIT_BYTES_MIN: u64 = 512 << 20;
 /// Until containerd is ready, the limit is this many times as high.
 const START_FACTOR: u64 = 4;
+/// Assumed memory of containerd per byte in the configurations of containers. containerd 1.6 needs about five.
+const CONFIG_FACTOR: u64 = 8;
 /// Time between two checks. containerd can grow by about 500 MB per second.
 const PERIOD: Duration = Duration::from_millis(250);
 
-pub(super) fn growth_bytes_max() -> u64 {
-    (sum_bytes("/proc/meminfo", &["MemTotal"]) / MEMORY_DIVISOR).max(LIMIT_BYTES_MIN)
+pub(super) fn growth_bytes_max(memory_bytes: u64) -> u64 {
+    (memory_bytes / MEMORY_DIVISOR).max(LIMIT_BYTES_MIN)
+}
+
+pub(super) fn config_bytes_max(memory_bytes: u64) -> u64 {
+    growth_bytes_max(memory_bytes) / CONFIG_FACTOR
 }
 
 /// Waits until the process exceeds its limit before or after `ready`, and returns that limit.
@@ -38,7 +44,7 @@ async fn until_grown(pid: u32, limit_bytes: u64) {
     }
 }
 
-/// Adds the values of lines such as `MemTotal: 1024 kB`. A file that cannot be read counts as 0.
+/// Adds the values of lines such as `RssAnon: 1024 kB`. A file that cannot be read counts as 0.
 fn sum_bytes(path: &str, names: &[&str]) -> u64 {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let fields = text.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| names.contains(name));

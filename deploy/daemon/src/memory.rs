@@ -1,14 +1,13 @@
-//! The default of `--max-stored-bytes`.
+//! The memory that this process and its children may use.
 
 use std::path::Path;
 
-/// A quarter of the memory that this process may use; 0, for no limit, if that is unknown.
-pub(super) fn default_stored_bytes_max() -> u64 {
-    usable_bytes(|path| std::fs::read_to_string(path).unwrap_or_default()).unwrap_or(0) / 4
+/// The memory of the machine, or the lowest limit of this process's cgroup and its ancestors if that is less.
+pub fn usable_bytes() -> Option<u64> {
+    lowest_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
 }
 
-/// The memory of the machine, or the lowest limit of this process's cgroup and its ancestors if that is less.
-fn usable_bytes(read: impl Fn(&Path) -> String) -> Option<u64> {
+fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let machine = read(Path::new("/proc/meminfo"));
     let total = machine.split_whitespace().skip_while(|word| *word != "MemTotal:").nth(1);
@@ -43,7 +42,7 @@ mod tests {
                     _ => "",
                 })
             };
-            assert_eq!(usable_bytes(read), Some(bytes), "{cgroup}");
+            assert_eq!(lowest_limit(read), Some(bytes), "{cgroup}");
         }
     }
 }
