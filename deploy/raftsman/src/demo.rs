@@ -75,7 +75,7 @@ async fn demonstrate(arguments: &Arguments) -> Result<()> {
                 return Ok(Some(format!("{} runs on the simulated node {node}", pod.name_any())));
             }
             let page = timeout(PAGE_TIMEOUT, get(&address)).await.context("no response")??;
-            return Ok(Some(format!("{} on the node {node} responds: {}", pod.name_any(), page.trim())));
+            return Ok(Some(format!("{} on the node {node} responds: {page}", pod.name_any())));
         }
         Ok(None)
     });
@@ -127,9 +127,23 @@ async fn get(address: &str) -> Result<String> {
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
     let mut response = Vec::new();
     stream.take(PAGE_BYTES_MAX).read_to_end(&mut response).await?;
-    let response = String::from_utf8_lossy(&response);
+    printable_page(&String::from_utf8_lossy(&response))
+}
+
+/// Escapes control characters, because any pod with the label of the demo can be the sender.
+fn printable_page(response: &str) -> Result<String> {
     match response.split_once("\r\n\r\n") {
-        Some((head, page)) if head.contains(" 200 ") => Ok(page.to_owned()),
+        Some((head, page)) if head.contains(" 200 ") => Ok(page.trim().escape_debug().to_string()),
         _ => bail!("unexpected response {response:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_cannot_control_the_terminal() {
+        assert_eq!(printable_page("HTTP/1.0 200 OK\r\n\r\nHello\x1b[2J\n").unwrap(), r"Hello\u{1b}[2J");
     }
 }

@@ -113,7 +113,12 @@ fn collect(sources: Vec<Source>, timeout: Duration) -> Vec<Part> {
 fn archive(parts: Vec<Part>) -> Result<Vec<u8>> {
     let (redactor, mut archive, mut errors) = (Redactor::new()?, node::tar::Writer::default(), String::new());
     let mut add = |name: &str, text: &str| {
-        archive.file(&format!("{FOLDER}/{name}"), redactor.apply(text).as_bytes(), PRIVATE_FILE_MODE)
+        // Some patterns span lines, so one object could otherwise remove those of other tenants.
+        let redacted = match name.ends_with(".jsonl") {
+            true => text.lines().map(|line| redactor.apply(line) + "\n").collect(),
+            false => redactor.apply(text),
+        };
+        archive.file(&format!("{FOLDER}/{name}"), redacted.as_bytes(), PRIVATE_FILE_MODE)
     };
     for (name, content) in parts {
         match content {

@@ -86,3 +86,11 @@ async fn an_endless_list_is_cut_and_has_no_annotations() {
         [r#"{"metadata":{"name":"a"}}"#, r#"{"metadata":{"name":"b"}}"#, r#""further objects are left out""#]
     );
 }
+
+#[test]
+fn an_event_cannot_hide_others() {
+    let messages = ["token='''", "evidence", "'''", "password=hidden"];
+    let lines = messages.map(|message| format!("{}\n", json!({"message": message})));
+    let bundle = String::from_utf8(archive(vec![("cluster/events.jsonl", Ok(lines.concat()))]).unwrap()).unwrap();
+    assert!(bundle.contains(&lines[1]) && !bundle.contains("hidden"));
+}
