@@ -7,7 +7,7 @@ use crate::config::EtcdSettings;
 use futures::future::select_ok;
 use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
 use store_client::{Code, Error, Result, Store, WatchHandle};
@@ -34,6 +34,8 @@ pub(super) struct Failover {
     failing_since: Mutex<Option<Instant>>,
     /// The highest revision that a probe has seen.
     revision: AtomicI64,
+    /// Incremented each time the member in use has passed a probe.
+    passed_probes: AtomicU64,
 }
 
 /// The connections to a member.
@@ -61,7 +63,13 @@ impl Failover {
             let _context = urgent.enter();
             members.push(Member { url: url.clone(), general, urgent: RemoteStore::new(&options)? });
         }
-        Ok(Self { members, current: Mutex::default(), failing_since: Mutex::default(), revision: AtomicI64::new(0) })
+        Ok(Self {
+            members,
+            current: Mutex::default(),
+            failing_since: Mutex::default(),
+            revision: AtomicI64::new(0),
+            passed_probes: AtomicU64::new(0),
+        })
     }
 
     /// Probes the member in use. Returns only if the revision of etcd goes back: all caches of the server are wrong then.
@@ -85,6 +93,7 @@ impl Failover {
                     restart all servers, agents and other clients"
                 );
             }
+            self.passed_probes.fetch_add(1, Relaxed);
         }
     }
 
@@ -125,11 +134,21 @@ impl Failover {
         loop {
             let (member, replaced) = self.current(is_urgent);
             let outcome = replaced.run_until_cancelled(request(member)).await.unwrap_or(Err(Error::TIMEOUT));
-            match outcome {
-                Err(error) if may_retry(&error) && Instant::now() < deadline && !self.has_lost_leader() => {}
+            let error = match outcome {
+                Err(error) if may_retry(&error) => error,
                 outcome => return outcome,
+            };
+            let passed_probes = self.passed_probes.load(Relaxed);
+            loop {
+                if Instant::now() >= deadline || self.has_lost_leader() {
+                    return Err(error);
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+                // An unsent request waits for a working member. If the member were replaced during a retry, the outcome would be unknown.
+                if !error.is_unsent() || self.passed_probes.load(Relaxed) != passed_probes {
+                    break;
+                }
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -292,6 +311,18 @@ mod tests {
             }
         }
         member.shut_down().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unsent_write_is_not_retried_at_a_failed_member() {
+        let store = Failover::new(&["http://127.0.0.1:1".to_owned()], None, &Handle::current()).unwrap();
+        let attempts = AtomicI64::new(0);
+        let write = store.send(false, Error::is_unsent, |_| {
+            attempts.fetch_add(1, Relaxed);
+            std::future::ready(Err::<(), _>(Error::not_connected("refused")))
+        });
+        assert!(write.await.unwrap_err().is_unsent());
+        assert_eq!(attempts.into_inner(), 1);
     }
 
     #[tokio::test]
