@@ -120,10 +120,15 @@ impl Usage {
 }
 
 /// True if the namespace is within its limit. The usage of other namespaces counts half, so one of them cannot take everything.
-fn fits<'a>(sizes: impl Iterator<Item = (&'a String, &'a u64)> + Clone, namespace: &str, bytes_max: u64) -> bool {
-    let total: u64 = sizes.clone().map(|(_, bytes)| bytes).sum();
-    let own: u64 = sizes.filter(|(owner, _)| *owner == namespace).map(|(_, bytes)| bytes).sum();
-    own + (total - own) / 2 <= bytes_max || own <= bytes_max / SHARE_DIVISOR
+fn fits<'a>(sizes: impl Iterator<Item = (&'a String, &'a u64)>, namespace: &str, bytes_max: u64) -> bool {
+    let mut totals = HashMap::<&str, u64>::new();
+    for (owner, bytes) in sizes {
+        *totals.entry(owner).or_default() += bytes;
+    }
+    let own = totals.remove(namespace).unwrap_or(0);
+    // A namespace can exceed the limit through restarts. That excess does not count against others.
+    let others: u64 = totals.into_values().map(|bytes| bytes.min(bytes_max)).sum();
+    own + others / 2 <= bytes_max || own <= bytes_max / SHARE_DIVISOR
 }
 
 /// Estimates the size of a message in the JSON of Go, from its protobuf. Its tags and lengths approximate the size of field names.
@@ -174,5 +179,12 @@ mod tests {
             add(&mut usage, namespace, bytes).unwrap();
             add(&mut usage, namespace, 1).unwrap_err();
         }
+    }
+
+    #[test]
+    fn the_restarts_of_one_namespace_do_not_take_the_capacity_of_others() {
+        let mut usage = Usage::default();
+        usage.configs.insert("a".to_owned(), RESTART_FACTOR * 1600);
+        add(&mut usage, "b", 800).unwrap();
     }
 }
