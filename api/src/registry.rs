@@ -20,7 +20,6 @@ pub(crate) mod memory;
 pub mod metadata;
 pub mod options;
 pub(crate) mod ownership;
-mod size_reserve;
 mod stored_bytes;
 pub mod strategy;
 pub mod subresource;

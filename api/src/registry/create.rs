@@ -7,7 +7,7 @@ use super::metadata::{self, GENERATED_NAME_ATTEMPTS_MAX};
 use super::ownership::validate_metadata;
 use super::strategy::{Claim, Cx, Reservation, WriteOutcome};
 use super::update::Part;
-use super::{Registry, Written, size_reserve, typed_size};
+use super::{Registry, Written, typed_size};
 use crate::admission;
 use crate::admission::dynamic::{Operation, Request};
 use crate::http::context::WARNINGS_MAX;
@@ -172,9 +172,7 @@ impl Registry {
         if errors.is_empty() {
             errors.extend(unusable_name(meta::name(object)));
         }
-        errors.append(
-            self.validated(cx, kind, super::Part::Main, object, None, || kind.strategy.validate(object)).await?,
-        );
+        errors.append(self.validated(cx, kind, Part::Main, object, None, || kind.strategy.validate(object)).await?);
         errors.extend(typed_size::validate(kind, object, None));
         errors.extend(kind.custom().and_then(|custom| custom.validate_depth(object, None)));
         if !errors.is_empty() {
@@ -228,7 +226,7 @@ impl Registry {
         };
         let new = NewObject { value: &storable, fields: kind.strategy.fields(&storable) };
         let encoded = store.encode(scope, name, new, owners).map_err(failure)?;
-        if encoded.bytes() > size_reserve::bytes_max(kind, cx, Part::Main) {
+        if encoded.bytes() > kind.strategy.encoded_bytes_max(cx) {
             return Err(failure(StorageError::TOO_LARGE));
         }
         let is_easy_to_restore = matches!(storable, Cow::Borrowed(_)) && encoded.bytes() <= BRIEF_OBJECT_BYTES_MAX;

@@ -332,6 +332,12 @@ pub trait Strategy: Send + Sync {
         false
     }
 
+    /// The encoded size to which a create or update may grow an object. Above it, the write fails as if the store had rejected it.
+    /// Bindings, evictions and deletions are exempt.
+    fn encoded_bytes_max(&self, _cx: &Cx<'_>) -> usize {
+        usize::MAX
+    }
+
     /// Messages for Warning headers. `old` is `None` for a create.
     fn warnings(&self, _object: &Value, _old: Option<&Value>) -> Vec<String> {
         Vec::new()

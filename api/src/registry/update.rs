@@ -11,7 +11,7 @@ use super::memory::Reserved;
 use super::metadata;
 use super::ownership::validate_metadata;
 use super::strategy::{Cx, Reservation, WriteOutcome};
-use super::{Registry, Written, size_reserve, typed_size, write_threads};
+use super::{Registry, Written, typed_size, write_threads};
 use crate::admission::{self, Charges, Operation, dynamic};
 use crate::resources::lifecycle::old_in_new_notation;
 use api_machinery::apply;
@@ -87,7 +87,9 @@ impl Registry {
     ) -> Result<Written, Status> {
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
-        edit.limit_size(size_reserve::bytes_max(kind, cx, part));
+        if part != Part::Exact {
+            edit.limit_size(kind.strategy.encoded_bytes_max(cx));
+        }
         let mut has_owners = true;
         loop {
             let current = self.show(cx.user, kind, Arc::clone(edit.current())).await?;

@@ -5,6 +5,7 @@ mod ephemeral_containers;
 mod label_keys;
 pub(crate) mod references;
 mod resize;
+mod size_reserve;
 mod status;
 mod update;
 pub(crate) mod warnings;
@@ -133,6 +134,10 @@ impl Strategy for Pod {
         annotations::validate_update(new, old, &mut errors);
         update::validate_spec(&new["spec"], &old["spec"], &mut errors);
         errors
+    }
+
+    fn encoded_bytes_max(&self, cx: &Cx<'_>) -> usize {
+        size_reserve::bytes_max(cx.subresource)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
