@@ -119,7 +119,7 @@ impl OpenApi {
         }
         if path == "/openapi/v2" {
             let mut response = self.v2(headers);
-            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+            response.headers_mut().insert(CACHE_CONTROL, respond::NO_CACHE);
             return Some(response);
         }
         let path = path.strip_prefix("/openapi/v3/")?;
@@ -145,7 +145,7 @@ impl OpenApi {
             }
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
         } else {
-            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+            headers.insert(CACHE_CONTROL, respond::NO_CACHE);
         }
         Some(response)
     }

@@ -7,9 +7,11 @@ use super::kubelets::{AskError, Protocol};
 use crate::auth::UserInfo;
 use crate::auth::user::ANONYMOUS;
 use crate::http::forward::{self, escape_path};
-use crate::http::{Body, BoxError, RequestBody, upgrade};
+use crate::http::{Body, BoxError, RequestBody, respond, upgrade};
 use crate::registry::Registry;
-use ::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION};
+use ::http::header::{
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION,
+};
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use api_machinery::status::Status;
@@ -67,9 +69,7 @@ impl Call<'_> {
                 error => forward::unreachable(error),
             })?;
         let mut response = upgrade::relay(self.head, reply)?;
-        for name in ORIGIN_HEADERS {
-            response.headers_mut().remove(name);
-        }
+        restrict_headers(response.headers_mut());
         let own = headers::items(&self.head.headers, HOST).take(1).map(str::to_owned);
         let links =
             Links { prefix: escape_path(prefix), hosts: own.chain([target.to_string(), target.host]).collect() };
@@ -87,6 +87,19 @@ impl Call<'_> {
         }
         // Otherwise the right to read the metrics of nodes would allow commands in all containers.
         if is_upgrade { self.authorize_create().await } else { Ok(()) }
+    }
+}
+
+/// Removes [`ORIGIN_HEADERS`]. As in kube-apiserver, the server's `Cache-Control` comes before that of the backend: shared caches must not
+/// store the response to an authenticated request.
+fn restrict_headers(response: &mut HeaderMap) {
+    for name in ORIGIN_HEADERS {
+        response.remove(name);
+    }
+    let of_backend: Vec<_> = response.get_all(CACHE_CONTROL).iter().cloned().collect();
+    response.insert(CACHE_CONTROL, respond::NO_CACHE);
+    for value in of_backend {
+        response.append(CACHE_CONTROL, value);
     }
 }
 

@@ -8,6 +8,8 @@ use ::http::{HeaderMap, Response, StatusCode};
 use api_machinery::status::Status;
 use bytes::{Bytes, BytesMut};
 
+/// The default `Cache-Control` of responses.
+pub(crate) const NO_CACHE: HeaderValue = HeaderValue::from_static("no-cache, private");
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The media type that Go's `http.Error` sends.
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");

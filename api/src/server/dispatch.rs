@@ -156,7 +156,7 @@ impl App {
         let headers = response.headers_mut();
         audit_id::write(id, headers);
         if !headers.contains_key(CACHE_CONTROL) {
-            headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+            headers.insert(CACHE_CONTROL, respond::NO_CACHE);
         }
         if is_head { without_body(response) } else { response }
     }

@@ -56,7 +56,8 @@ impl Links {
             return (rest.is_empty() || rest.starts_with('/')) && never_leaves_root(rest.split('/'));
         }
         let has_scheme = path.split('/').next().is_some_and(|first| first.contains(':'));
-        if has_scheme || path.starts_with('/') {
+        // Go decodes the slashes of a path that also has a character that should be escaped.
+        if has_scheme || ["/", "%2f", "%2F"].iter().any(|slash| path.starts_with(slash)) {
             return false;
         }
         // Segments are counted, because the client may have encoded the prefix differently.
@@ -220,7 +221,7 @@ mod tests {
         for url in ["HTTP://host/", "http:a", "//host", "/other", "/p:80/proxy2", "/p:80/proxy//..", r"\\host"] {
             assert!(!stays(url), "{url}");
         }
-        for url in ["../..", "../../proxy/", "../%2E%2e", "..%2f..", "../.\t."] {
+        for url in ["../..", "../../proxy/", "../%2E%2e", "..%2f..", "../.\t.", "%2fother/^", "%2Fother/a b"] {
             assert!(!stays(url), "{url}");
         }
         assert!(!links.stays_inside("/p:80/proxy", "exec"));

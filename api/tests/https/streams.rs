@@ -210,6 +210,14 @@ async fn a_proxied_upload_without_a_response_ends_when_its_user_is_blocked() {
 }
 
 #[tokio::test]
+async fn a_backend_cannot_allow_shared_caches_to_store_its_response() {
+    let server = server().await;
+    add_pod(&server, |_| response("200 OK\r\ncache-control: public", "")).await;
+    let headers = server.admin().await.get("/api/v1/nodes/n/proxy/page").await.headers;
+    assert_eq!(Vec::from_iter(headers.get_all("cache-control")), ["no-cache, private", "public"]);
+}
+
+#[tokio::test]
 async fn a_backend_cannot_configure_the_origin_of_the_api_in_a_browser() {
     let server = server().await;
     add_pod(&server, |_| response("200 OK\r\nservice-worker-allowed: /\r\nalt-svc: clear\r\nx-other: 1", "")).await;
