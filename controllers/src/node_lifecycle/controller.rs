@@ -297,6 +297,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_taint_from_an_old_backup_is_tolerated_for_the_whole_time() {
+        let (server, controller) = with_tolerating_pod();
+        let taint = json!({"key": plan::UNREACHABLE, "effect": "NoExecute", "timeAdded": Time(Timestamp::UNIX_EPOCH)});
+        let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}}));
+        for (second, left) in [(1000, Some(300)), (1200, Some(100)), (1300, None)] {
+            let due = controller.evict(&node, Timestamp::from_second(second).unwrap()).await.unwrap();
+            assert_eq!((due, server.get(POD).is_some()), (left.map(Duration::from_secs), left.is_some()));
+        }
+    }
+
+    #[tokio::test]
     async fn a_failed_eviction_does_not_start_the_toleration_again() {
         let (server, controller) = with_tolerating_pod();
         let node: Node =

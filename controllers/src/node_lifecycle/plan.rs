@@ -1,6 +1,6 @@
 //! Computes the conditions and taints of a node, and the evictions of its pods. Pure.
 
-use crate::objects::{created, is_terminating};
+use crate::objects::is_terminating;
 use api_client::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
@@ -151,8 +151,6 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
         return Eviction::Never;
     }
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    // A binding later than `seen` was dated by a clock that was ahead.
-    let bound = bound_at(pod).min(seen);
     let mut soonest = None;
     for taint in taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX) {
         // As in kube-controller-manager, only the first matching toleration counts.
@@ -160,8 +158,8 @@ pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) ->
             return Eviction::In(0);
         };
         let Some(seconds) = toleration.toleration_seconds else { continue };
-        // `kubectl taint` sets no time.
-        let added = taint.time_added.as_ref().map_or(seen, |time| time.0).max(bound);
+        // `kubectl taint` sets no time. After a restore or an outage, an old taint can be on a node that has recovered.
+        let added = taint.time_added.as_ref().map_or(seen, |time| time.0.max(seen));
         let left = (added.as_second() - now.as_second()).saturating_add(seconds.max(0)).max(0);
         soonest = Some(soonest.map_or(left, |soonest: i64| soonest.min(left)));
     }
@@ -190,15 +188,6 @@ impl Planned {
             other => other,
         }
     }
-}
-
-/// Time since which a pod is on its node.
-fn bound_at(pod: &Pod) -> Timestamp {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let scheduled = conditions.find(|condition| condition.type_ == "PodScheduled");
-    scheduled
-        .and_then(|condition| condition.last_transition_time.as_ref())
-        .map_or(created(&pod.metadata), |time| time.0)
 }
 
 #[cfg(test)]
@@ -337,7 +326,8 @@ mod tests {
             value: None,
             time_added: Some(Time("2026-01-01T00:59:00Z".parse().unwrap())),
         };
-        let decide = |tolerations| eviction(&pod(tolerations), std::slice::from_ref(&taint), now(), now());
+        let seen = "2026-01-01T00:58:00Z".parse().unwrap();
+        let decide = |tolerations| eviction(&pod(tolerations), std::slice::from_ref(&taint), seen, now());
         assert_eq!(decide(json!([])), Eviction::In(0));
         assert_eq!(decide(json!([{"operator": "Exists"}])), Eviction::Never);
         let five_minutes =
@@ -349,15 +339,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_matching_toleration_counts_from_the_binding_of_the_pod() {
+    fn the_first_matching_toleration_counts_from_the_first_check_of_the_pod() {
         let taint: Taint =
             crate::testing::typed(json!({"key": "x", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}));
         let decide = |seconds: &[Option<i64>]| {
             let tolerations: Vec<_> =
                 seconds.iter().map(|one| json!({"operator": "Exists", "tolerationSeconds": one})).collect();
-            let bound = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:59:00Z"});
-            let pod = json!({"spec": {"tolerations": tolerations}, "status": {"conditions": [bound]}});
-            eviction(&crate::testing::typed(pod), std::slice::from_ref(&taint), now(), now())
+            let (pod, seen) = (json!({"spec": {"tolerations": tolerations}}), "2026-01-01T00:59:00Z".parse().unwrap());
+            eviction(&crate::testing::typed(pod), std::slice::from_ref(&taint), seen, now())
         };
         assert_eq!(
             [decide(&[Some(300)]), decide(&[Some(300), Some(0)]), decide(&[None, Some(0)])],
