@@ -5,7 +5,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-pub use controller::start;
+pub use controller::{ranges, start};
 pub use plan::Pool;
 
 /// The name in the flag `--controllers`.

@@ -77,7 +77,8 @@ async fn reconcile(nodes: Api<Node>, context: Context, state: Arc<Mutex<State>>,
     Ok(Next::Wait)
 }
 
-fn ranges(node: &Node) -> Vec<IpNet> {
+/// The ranges for the pods of a node.
+pub fn ranges(node: &Node) -> Vec<IpNet> {
     node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten()).filter_map(|text| text.parse().ok()).collect()
 }
 
