@@ -36,6 +36,10 @@ pub(crate) fn selector_text(selector: Option<&LabelSelector>) -> String {
     text + "},}"
 }
 
+pub(crate) fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
+    meta.finalizers.iter().flatten().any(|name| name == finalizer)
+}
+
 /// True if the server rejected a create because the namespace is being deleted, which is not a failure.
 pub(crate) fn is_namespace_terminating(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };

@@ -5,7 +5,7 @@ use super::kinds::{self, Kinds};
 use crate::Context;
 use crate::discover::{self, Kind};
 use crate::informers::on_metadata;
-use crate::objects::{name, uid};
+use crate::objects::{has_finalizer, name, uid};
 use api_client::events::Level;
 use api_client::key::escape;
 use api_client::worker::{self, Next};
@@ -468,10 +468,6 @@ fn policy(live: &ObjectMeta) -> PropagationPolicy {
     } else {
         PropagationPolicy::Background
     }
-}
-
-fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
-    meta.finalizers.iter().flatten().any(|name| name == finalizer)
 }
 
 fn ignore_gone(outcome: Result<(), Error>) -> Result<(), Error> {

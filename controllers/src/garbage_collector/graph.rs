@@ -1,6 +1,6 @@
 //! Graph of the owners and dependents of all objects. Pure.
 
-use crate::objects::uid;
+use crate::objects::{has_finalizer, uid};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct Node {
 impl Node {
     fn new(api_version: &str, kind: &str, meta: &ObjectMeta) -> Self {
         let is_terminating = meta.deletion_timestamp.is_some();
-        let has = |finalizer: &str| meta.finalizers.iter().flatten().any(|name| name == finalizer);
+        let has = |finalizer: &str| has_finalizer(meta, finalizer);
         let mut owners = meta.owner_references.clone().unwrap_or_default();
         owners.sort_unstable_by(|a, b| a.uid.cmp(&b.uid));
         Self {

@@ -42,7 +42,7 @@ pub(super) fn true_condition<'a>(status: &'a JobStatus, kind: &str) -> Option<&'
 }
 
 pub(super) fn has_finalizer(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING)
+    crate::objects::has_finalizer(&pod.metadata, TRACKING)
 }
 
 /// The completion index of a pod.

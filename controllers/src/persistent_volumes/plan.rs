@@ -1,5 +1,6 @@
 //! Decides the next step for a claim or a volume. Pure.
 
+use crate::objects::has_finalizer;
 use api_client::events::Level;
 use api_client::volumes::{
     self, BIND_COMPLETED, FINALIZER, PROVISIONED_BY, SELECTED_NODE, annotation, belongs_to, claim_of, has_same_mode,
@@ -177,7 +178,7 @@ pub(super) fn volume_step(volume: &PersistentVolume, claim: Option<&PersistentVo
 
 /// True if a local volume is due for removal and still has the finalizer of its provisioner.
 pub(super) fn awaits_removal(volume: &PersistentVolume) -> bool {
-    let is_held = volume.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER);
+    let is_held = has_finalizer(&volume.metadata, FINALIZER);
     let is_deleted = volume.metadata.deletion_timestamp.is_some();
     is_held
         && match volume.status.as_ref().and_then(|status| status.phase.as_deref()) {

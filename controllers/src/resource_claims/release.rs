@@ -1,7 +1,7 @@
 //! Removes ended pods from a claim, releases its devices after the last one, and deletes generated claims.
 
 use super::{Controller, POD_CLAIM_NAME, is_done};
-use crate::objects::{annotation, controller_of, delete_exactly, is_terminating, uid};
+use crate::objects::{annotation, controller_of, delete_exactly, has_finalizer, is_terminating, uid};
 use api_client::Key;
 use api_client::cached::unpack_claim;
 use api_client::devices::{FINALIZER, allocation, consumers};
@@ -26,7 +26,7 @@ impl Controller {
         // The scheduler adds the finalizer before it allocates, so a claim without users may be about to get one.
         let releases = is_unused
             && (has_lost_users || is_terminating(&known.metadata))
-            && known.finalizers().iter().any(|one| one == FINALIZER);
+            && has_finalizer(&known.metadata, FINALIZER);
         let (api, mut claim) = (self.claims(&key), known.as_ref().clone());
         if has_lost_users || releases {
             unpack_claim(&mut claim);

@@ -1,5 +1,6 @@
 //! Decides on finalizer and condition of a ServiceCIDR.
 
+use crate::objects::has_finalizer;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use std::net::IpAddr;
@@ -39,7 +40,7 @@ pub enum Step {
 
 /// The next step for `range`, which is one of `all`.
 pub fn step(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress], now: Timestamp) -> Step {
-    let has_finalizer = range.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER);
+    let has_finalizer = has_finalizer(&range.metadata, FINALIZER);
     let wanted = match &range.metadata.deletion_timestamp {
         None if !has_finalizer => return Step::AddFinalizer,
         None => READY,

@@ -3,7 +3,7 @@
 
 use super::identity::{ordinal, ordinals};
 use crate::garbage_collector::FOREGROUND;
-use crate::objects::{controller_reference, is_terminating, name, uid};
+use crate::objects::{controller_reference, has_finalizer, is_terminating, name, uid};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -66,7 +66,7 @@ fn wanted_owner(set: &StatefulSet, pod: &Pod) -> Option<OwnerReference> {
 }
 
 fn waits_for_dependents(pod: &Pod) -> bool {
-    is_terminating(&pod.metadata) && pod.metadata.finalizers.iter().flatten().any(|name| name == FOREGROUND)
+    is_terminating(&pod.metadata) && has_finalizer(&pod.metadata, FOREGROUND)
 }
 
 /// True if kind and name of the reference are those of the object.

@@ -1,6 +1,6 @@
 //! Decides about the finalizers that keep claims, volumes and VolumeAttributesClasses while they are in use. Pure.
 
-use crate::objects::{is_terminating, name, uid};
+use crate::objects::{has_finalizer, is_terminating, name, uid};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -18,7 +18,7 @@ pub(super) enum Step {
 }
 
 pub(super) fn step(meta: &ObjectMeta, finalizer: &str) -> Step {
-    match (is_terminating(meta), meta.finalizers.iter().flatten().any(|known| known == finalizer)) {
+    match (is_terminating(meta), has_finalizer(meta, finalizer)) {
         (true, true) => Step::Release,
         (false, false) => Step::Protect,
         _ => Step::Nothing,
