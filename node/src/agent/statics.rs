@@ -40,17 +40,23 @@ impl Pods {
                 self.apply(Pod::clone(new));
             }
         }
-        self.change_view(|view| view.pods = wanted);
+        // A node that registers again has a new UID. The first owner is set only with the list of mirror pods.
+        let owner = self.mirror_owner().filter(|_| self.statics.view.borrow().owner.is_some());
+        self.change_view(|view| (view.pods, view.owner) = (wanted, owner));
     }
 
     /// Changes the list of mirror pods after an event of the watch.
     pub(super) fn change_mirrors(&self, change: impl FnOnce(&mut Vec<Arc<Pod>>)) {
-        let owner = self.node.as_ref().and_then(|node| node.borrow().as_ref()?.controller_owner_ref(&()));
         self.change_view(|view| {
-            // Nodes are not allowed to set `blockOwnerDeletion`.
-            view.owner = owner.map(|owner| OwnerReference { block_owner_deletion: None, ..owner });
+            view.owner = self.mirror_owner();
             change(&mut view.mirrors);
         });
+    }
+
+    fn mirror_owner(&self) -> Option<OwnerReference> {
+        let owner = self.node.as_ref()?.borrow().as_ref()?.controller_owner_ref(&())?;
+        // Nodes are not allowed to set `blockOwnerDeletion`.
+        Some(OwnerReference { block_owner_deletion: None, ..owner })
     }
 
     fn change_view(&self, change: impl FnOnce(&mut View)) {

@@ -74,3 +74,20 @@ async fn a_later_search_for_orphans_keeps_the_pods_that_came_after_the_list() {
     assert!(!runtime.was_called("stop_pod_sandbox"));
     assert_eq!(["pods", "logs"].map(|name| file_names(&root.path().join(name)).len()), [2, 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_mirror_pod_gets_the_new_uid_of_its_node() {
+    let (root, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let manifest = root.path().join("manifest.json");
+    write_manifest(&manifest);
+    let node = |uid: &str| json!({"metadata": {"name": "n1", "uid": uid, "resourceVersion": "10"}});
+    let (api, options) = (FakeApi::new([("nodes", node("old"))]), options_with_manifest(root.path(), &manifest));
+    start(api.client(), options, Arc::new(FaultyRuntime::new()), Duration::ZERO, &supervisor).await.unwrap();
+    let owns_mirror = |uid: &str| {
+        let mut mirrors = api.writes().into_iter().filter(|write| write.path.ends_with("/pods"));
+        mirrors.any(|write| write.body["metadata"]["ownerReferences"][0]["uid"] == uid)
+    };
+    until(|| owns_mirror("old")).await;
+    api.change("nodes", node("new"));
+    until(|| owns_mirror("new")).await;
+}
