@@ -30,6 +30,7 @@ pub mod probes;
 pub mod programs;
 pub mod provisioner;
 pub mod real;
+mod records;
 mod rpc;
 pub mod server;
 mod shutdown;

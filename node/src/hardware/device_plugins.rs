@@ -9,11 +9,11 @@ use super::device_api::{
 };
 use super::device_choice::Choice;
 use super::device_server::Connection;
-use super::records;
 use super::topology::{Mask, mask_of};
 use crate::api_request::request;
 use crate::files::by_descriptor;
 use crate::node::state::{DeviceCount, State};
+use crate::records;
 use crate::rpc;
 use crate::volumes::DEVICE_PLUGINS;
 use api_machinery::names::is_qualified_name;

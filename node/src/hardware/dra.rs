@@ -11,11 +11,11 @@
 use super::dra_api::PreparedDevice;
 use super::dra_claims::{self, Claim, Claims};
 use super::dra_drivers::Drivers;
-use super::records::Records;
 use crate::api_request::request;
 use crate::locks::Locks;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;
+use crate::records::Records;
 use api_client::devices::CLAIMS_MAX;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -32,6 +32,8 @@ pub(crate) struct Dra {
     prepared: Mutex<BTreeMap<String, Vec<PreparedDevice>>>,
     /// By the UID of the claim, which pods can share.
     locks: Locks,
+    /// Held from the check that the devices of a claim are free until they are recorded.
+    reserving: tokio::sync::Mutex<()>,
 }
 
 impl Dra {
@@ -42,6 +44,7 @@ impl Dra {
             records: Records::load(root, "claims.json"),
             prepared: Mutex::default(),
             locks: Locks::default(),
+            reserving: Default::default(),
         }
     }
 
@@ -68,7 +71,7 @@ impl Dra {
             claims.push(claim);
         }
         for claim in claims {
-            self.prepare_claim(uid(pod), claim).await?;
+            self.prepare_claim(uid(pod), claim, roster).await?;
             // Each claim rewrites the whole record, and one without devices waits for no driver.
             tokio::task::yield_now().await;
         }
@@ -94,13 +97,13 @@ impl Dra {
         dra_claims::cdi_devices(pod, container, &self.claims_of(uid(pod)))
     }
 
-    async fn prepare_claim(&self, pod_uid: &str, mut claim: Claim) -> Result<(), String> {
+    async fn prepare_claim(&self, pod_uid: &str, mut claim: Claim, roster: &Roster) -> Result<(), String> {
         let _lock = self.locks.lock(claim.id.uid.clone()).await;
         let known = self.prepared.lock().get(&claim.id.uid).cloned();
         let devices = match known {
             Some(devices) => devices,
             None => {
-                self.record(pod_uid, claim.clone())?;
+                self.reserve(pod_uid, &claim, roster).await?;
                 let mut devices = Vec::new();
                 for name in claim.drivers() {
                     devices.extend(self.drivers.get(&name)?.prepare(&claim.id).await?);
@@ -111,6 +114,13 @@ impl Dra {
         };
         claim.prepared = Some(devices);
         self.record(pod_uid, claim)
+    }
+
+    /// Records a claim, unless another pod has taken one of its devices since the first check.
+    async fn reserve(&self, pod_uid: &str, claim: &Claim, roster: &Roster) -> Result<(), String> {
+        let _reserving = self.reserving.lock().await;
+        self.check_previous_users(claim, roster)?;
+        self.record(pod_uid, claim.clone())
     }
 
     async fn unprepare_claim(

@@ -4,8 +4,8 @@
 //! A node that never had a driver makes no request.
 
 use super::dra_api::{ClaimId, ClaimsRequest, PrepareResponse, PreparedDevice, UnprepareResponse};
-use super::records;
 use crate::api_request::request;
+use crate::records;
 use crate::rpc;
 use api_machinery::names::is_dns1123_subdomain;
 use k8s_openapi::api::resource::v1::ResourceSlice;

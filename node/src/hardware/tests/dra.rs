@@ -6,7 +6,7 @@ use crate::csi::messages::{PluginInfo, RegistrationStatus};
 use crate::hardware::dra::Dra;
 use crate::hardware::dra_api::*;
 use crate::hardware::dra_drivers::{ABSENCE_MAX, Drivers};
-use crate::hardware::records;
+use crate::records;
 use prost::Message;
 use std::path::Path;
 use tokio::time::Instant;
@@ -235,4 +235,25 @@ async fn a_device_of_a_running_pod_is_prepared_for_another_claim_only_if_it_may_
         prepare(user("a", "c"), claim("c").1).await.unwrap();
         assert_eq!(prepare(user("b", name), second).await.is_ok(), is_prepared, "{name} with {field}");
     }
+}
+
+#[tokio::test]
+async fn a_device_is_prepared_for_only_one_of_two_pods_that_start_together() {
+    let (root, mut duplicate) = (tempfile::tempdir().unwrap(), claim("d"));
+    duplicate.1["status"] = claim("c").1["status"].take();
+    let api = FakeApi::new([claim("a"), claim("b"), claim("c"), duplicate]);
+    let (dra, _server) = (Dra::new(api.client(), root.path(), "n1"), driver(root.path()));
+    let socket = root.path().join("plugins_registry/dra.sock");
+    let _registered = dra.drivers.register("d.io", &["v1.DRAPlugin".to_owned()], socket).unwrap();
+    let roster = crate::pods::roster::Roster::default();
+    // Each pod first waits for the driver because of a claim of its own.
+    let prepare = async |name: &str, contested: &str| {
+        let (mut pod, second) = (user(name, name), json!({"name": "y", "resourceClaimName": contested}));
+        pod["spec"]["resourceClaims"].as_array_mut().unwrap().push(second);
+        let pod = std::sync::Arc::new(serde_json::from_value(pod).unwrap());
+        roster.add(std::sync::Arc::clone(&pod), Default::default());
+        dra.prepare(&pod, &roster).await
+    };
+    let (first, second) = tokio::join!(prepare("a", "c"), prepare("b", "d"));
+    assert_ne!(first.is_ok(), second.is_ok(), "{first:?}, {second:?}");
 }

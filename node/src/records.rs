@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 /// One file in the folder of each pod that has a record, and a copy in memory. If a pod is deleted while the agent does not run,
 /// the removal of its folder as an orphan therefore also releases its record.
-pub(super) struct Records<T> {
+pub(crate) struct Records<T> {
     root: PathBuf,
     file: &'static str,
     by_pod: Mutex<BTreeMap<String, Arc<T>>>,
 }
 
 impl<T: Serialize + DeserializeOwned> Records<T> {
-    pub(super) fn load(root: &Path, file: &'static str) -> Self {
+    pub(crate) fn load(root: &Path, file: &'static str) -> Self {
         let folders = fs::read_dir(pod_folder(root, "")).into_iter().flatten().flatten();
         let found = folders.filter_map(|folder| {
             let record: T = read(&folder.path().join(file))?;
@@ -29,23 +29,23 @@ impl<T: Serialize + DeserializeOwned> Records<T> {
         Self { root: root.to_owned(), file, by_pod: Mutex::new(found.collect()) }
     }
 
-    pub(super) fn get(&self, uid: &str) -> Option<Arc<T>> {
+    pub(crate) fn get(&self, uid: &str) -> Option<Arc<T>> {
         self.by_pod.lock().get(uid).cloned()
     }
 
     /// By the UID of the pod.
-    pub(super) fn all(&self) -> BTreeMap<String, Arc<T>> {
+    pub(crate) fn all(&self) -> BTreeMap<String, Arc<T>> {
         self.by_pod.lock().clone()
     }
 
     /// The record is on disk when this returns. After an error the old one stays.
-    pub(super) fn set(&self, uid: &str, record: T) -> Result<(), String> {
+    pub(crate) fn set(&self, uid: &str, record: T) -> Result<(), String> {
         write(&pod_folder(&self.root, uid).join(self.file), &record)?;
         self.by_pod.lock().insert(uid.to_owned(), Arc::new(record));
         Ok(())
     }
 
-    pub(super) fn remove(&self, uid: &str) -> io::Result<()> {
+    pub(crate) fn remove(&self, uid: &str) -> io::Result<()> {
         if self.get(uid).is_some() {
             match fs::remove_file(pod_folder(&self.root, uid).join(self.file)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -57,7 +57,7 @@ impl<T: Serialize + DeserializeOwned> Records<T> {
 }
 
 /// Returns `None` if the file is missing, or after a warning if it is damaged.
-pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     let parsed = fs::read(path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from));
     if let Err(error) = &parsed
         && !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
@@ -68,7 +68,7 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 }
 
 /// Replaces the file atomically.
-pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<(), String> {
+pub(crate) fn write(path: &Path, value: &impl Serialize) -> Result<(), String> {
     let replace = || -> io::Result<()> {
         let (folder, new) = (path.with_file_name(""), path.with_extension("new"));
         fs::create_dir_all(&folder)?;
