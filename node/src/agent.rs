@@ -21,6 +21,7 @@ use crate::options::{Options, Real};
 use crate::pods::admission;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;
+use crate::pods::stored;
 use crate::pods::unsupported::Rejection;
 use crate::pods::worker::{Shared, Worker};
 use crate::server::{self, Backend};
@@ -246,7 +247,7 @@ struct Pods {
     running: Locks,
     /// The pods in the initial list of the watch, while the list arrives.
     listed: Vec<Decoded>,
-    /// UIDs of pods that could never be decoded. They have no worker, but their containers from an earlier run are no orphans.
+    /// UIDs of listed pods that could never be decoded. They have no worker, but their containers from an earlier run are no orphans.
     undecoded: BTreeSet<String>,
     /// `None` for simulated nodes, whose pods end with the agent.
     orphans: Option<Orphans>,
@@ -323,14 +324,20 @@ impl Pods {
                 listed.into_iter().for_each(|pod| self.apply(pod));
                 self.orphans.iter().for_each(Orphans::find);
             }
-            watcher::Event::Apply(Decoded { is_complete: false, pod }) => self.keep_undecoded(&pod),
+            // Either the pod is known already, or it is new and has no containers.
+            watcher::Event::Apply(Decoded { is_complete: false, .. }) => {}
             watcher::Event::Apply(Decoded { pod, .. }) if mirror::original(&pod).is_some() => {
                 self.change_mirrors(|all| {
                     all.retain(|other| uid(other) != uid(&pod));
                     all.push(Arc::new(pod));
                 })
             }
-            watcher::Event::Apply(Decoded { pod, .. }) => self.apply(pod),
+            watcher::Event::Apply(Decoded { mut pod, .. }) => {
+                if !self.workers.contains_key(uid(&pod)) && !self.undecoded.contains(uid(&pod)) {
+                    stored::clear_containers_and_resources(&mut pod);
+                }
+                self.apply(pod);
+            }
             watcher::Event::Delete(Decoded { pod, .. }) => {
                 self.change_mirrors(|all| all.retain(|other| uid(other) != uid(&pod)));
                 self.forget(|other, _| other == uid(&pod));

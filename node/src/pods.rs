@@ -11,7 +11,7 @@ pub(crate) mod resize;
 pub(crate) mod resources;
 pub(crate) mod roster;
 pub mod status;
-mod stored;
+pub(crate) mod stored;
 mod termination_order;
 pub mod unsupported;
 pub mod worker;

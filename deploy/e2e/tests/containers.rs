@@ -37,6 +37,8 @@ mod probes;
 mod resources;
 #[path = "containers/restarts.rs"]
 mod restarts;
+#[path = "containers/restore.rs"]
+mod restore;
 #[path = "containers/services.rs"]
 mod services;
 #[path = "containers/setup.rs"]
@@ -121,6 +123,7 @@ const SCENARIOS: &[Scenario] = &[
 const EXCLUSIVE: &[ExclusiveScenario] = &[
     ("hanging runtime", attacks::the_lease_and_the_server_work_while_the_runtime_hangs),
     ("restart of the server", survival::containers_survive_restarts_of_the_server),
+    ("restore of a backup", restore::running_pods_return_to_the_state_of_a_backup),
     ("ten crashes of the server", kills::pods_are_consistent_after_ten_crashes_of_the_server),
 ];
 

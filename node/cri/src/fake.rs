@@ -308,10 +308,7 @@ impl Runtime for FakeRuntime {
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
-        if !self.state.lock().images.contains(image) {
-            return Ok(None);
-        }
-        Ok(Some(Image { id: image_ref(image), tags: vec![image.to_owned()], ..Image::default() }))
+        Ok(self.list_images().await?.into_iter().find(|one| one.id == image || one.tags == [image]))
     }
 
     async fn list_images(&self) -> Result<Vec<Image>> {

@@ -20,6 +20,8 @@ pub enum ErrorKind {
     DeadlineExceeded,
     /// The response exceeds the size limit of a message.
     TooLarge,
+    /// The namespace has reached its limit for containers. Remove some, and retry.
+    NamespaceFull,
     /// Other error of the runtime; see the message.
     Other,
 }

@@ -23,6 +23,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 
 const FOLDER: &str = "pulled-images";
@@ -40,6 +41,9 @@ pub(crate) struct PulledImages {
     intents: Mutex<Vec<Arc<Intent>>>,
     /// IDs in the last successful list of images, without those that the agent has removed since.
     listed: Mutex<Option<BTreeSet<String>>>,
+    /// Keeps [`Self::forget`] from removing a record while a pull starts. Each pull holds a read lock while it lists the images and
+    /// writes its intent, because that list can include a deleted image.
+    starting_pulls: RwLock<()>,
 }
 
 /// A pull with credentials whose result is not recorded yet.
@@ -80,7 +84,12 @@ impl PulledImages {
         let read = |file: fs::DirEntry| serde_json::from_slice::<Intent>(&fs::read(file.path()).ok()?).ok();
         let intents = fs::read_dir(folder.join(INTENTS)).into_iter().flatten().flatten().filter_map(read);
         let intents = intents.map(|intent| Arc::new(Intent { abandoned_at: Instant::now().into(), ..intent }));
-        Self { folder, intents: Mutex::new(intents.collect()), listed: Mutex::default() }
+        Self {
+            folder,
+            intents: Mutex::new(intents.collect()),
+            listed: Mutex::default(),
+            starting_pulls: RwLock::default(),
+        }
     }
 
     pub(crate) fn may_use(&self, image_id: &str, namespace: &str) -> bool {
@@ -120,9 +129,15 @@ impl PulledImages {
         *self.listed.lock() = Some(images.iter().map(|image| image.id.clone()).collect());
     }
 
+    /// Lists the present images, and writes the intent of a pull with credentials.
+    pub(crate) async fn list_and_begin(&self, runtime: &dyn Runtime, image: &str) -> io::Result<Pull> {
+        let _starting = self.starting_pulls.read().await;
+        self.begin(image, self.present(runtime).await.map_err(io::Error::other)?).await
+    }
+
     /// Returns the IDs of the node's images, or those of the last list if the runtime fails. Any pod can make the list exceed the
     /// size limit of a response, with images whose user names have megabytes.
-    pub(crate) async fn present(&self, runtime: &dyn Runtime) -> Result<BTreeSet<String>, Error> {
+    async fn present(&self, runtime: &dyn Runtime) -> Result<BTreeSet<String>, Error> {
         let outcome = runtime.list_images().await.map(|images| self.set_listed(&images));
         let listed = self.listed.lock().clone();
         match (listed, outcome) {
@@ -131,8 +146,8 @@ impl PulledImages {
         }
     }
 
-    /// Writes the intent of a pull with credentials. `before` has the IDs of the present images.
-    pub(crate) async fn begin(&self, image: &str, before: BTreeSet<String>) -> io::Result<Pull> {
+    /// Writes the intent. `before` has the IDs of the present images.
+    async fn begin(&self, image: &str, before: BTreeSet<String>) -> io::Result<Pull> {
         let pull = {
             let mut intents = self.intents.lock();
             let number = intents.iter().map(|other| other.number + 1).max().unwrap_or(0);
@@ -199,6 +214,7 @@ impl PulledImages {
         if let Some(listed) = self.listed.lock().as_mut() {
             listed.remove(image_id);
         }
+        let Ok(_no_pull_begins) = self.starting_pulls.try_write() else { return };
         if self.intents.lock().iter().any(|intent| intent.before.contains(image_id)) {
             return;
         }
@@ -244,6 +260,7 @@ impl PulledImages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use node_cri::fake::{FakeRuntime, Options};
 
     #[tokio::test]
@@ -313,5 +330,20 @@ mod tests {
                 [false, true, true]
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_image_stays_private_if_it_is_deleted_during_the_list_before_its_pull() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+        let (images, id) = (PulledImages::new(root.path()), runtime.pull_image("web", None).await.unwrap());
+        images.record(&id, Some("a")).unwrap();
+        runtime.inject("list_images", Fault::Takes(Duration::from_secs(1)));
+        let delete = async {
+            runtime.remove_image(&id).await.unwrap();
+            images.forget(&id);
+        };
+        let (pull, ()) = futures::join!(images.list_and_begin(&runtime, "web"), delete);
+        images.finish(pull.unwrap(), Some(&id), Some("a")).unwrap();
+        assert!(!images.may_use(&id, "b"));
     }
 }

@@ -129,9 +129,21 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
 }
 
+/// The names of all containers in the spec, including ephemeral ones.
+pub fn container_names(pod: &Pod) -> BTreeSet<&str> {
+    let debuggers = super::ephemeral::all(pod).map(|one| one.name.as_str());
+    containers(pod).map(|one| one.name.as_str()).chain(debuggers).collect()
+}
+
 /// The containers in the status of a pod that were created in the runtime, each with its ID there.
+///
+/// Other clients can write the status, so duplicate names and names that are not in the spec are skipped.
+/// IDs are not checked: one can name a container of another pod.
 pub fn reported(pod: &Pod) -> impl Iterator<Item = (&str, &v1::ContainerStatus)> {
-    stored::statuses(pod).filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
+    let mut names = container_names(pod);
+    stored::statuses(pod)
+        .filter(move |status| names.remove(status.name.as_str()))
+        .filter_map(|status| Some((status.container_id.as_ref()?.split_once("://")?.1, status)))
 }
 
 pub fn has_host_network(pod: &Pod) -> bool {

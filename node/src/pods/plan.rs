@@ -5,7 +5,7 @@ pub(super) mod restart_rules;
 use super::backoff::Backoff;
 use super::config::IMAGE_ANNOTATION;
 use super::ephemeral;
-use super::observed::{Observed, is_init_complete, is_sidecar};
+use super::observed::{Observed, container_names, is_init_complete, is_sidecar};
 use super::unsupported::{Rejection, unsupported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
@@ -166,6 +166,7 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         }
         // These also start during initialisation, in order to debug it.
         ephemeral::all(pod).for_each(|container| planner.ephemeral(&container.name));
+        planner.remove_unknown(pod);
     } else if !observed.is_stopped() {
         // Sidecars are stopped before the final phase is reported, which frees the pod's resources.
         planner.plan.actions.push(Action::StopPod);
@@ -294,6 +295,20 @@ impl Planner<'_> {
             return;
         }
         self.plan.actions.push(Action::Start { name: name.to_owned(), attempt, after: ended });
+    }
+
+    /// Stops and then removes containers that are not in the spec. The restore of a backup removes newer ephemeral containers from it.
+    fn remove_unknown(&mut self, pod: &Pod) {
+        let known = container_names(pod);
+        for one in self.observed.containers.iter().filter(|one| !known.contains(one.name.as_str())) {
+            let (id, message) = (one.id.clone(), format!("Container {} is no longer in the pod's spec", one.name));
+            self.plan.actions.push(match one.state {
+                ContainerState::Running | ContainerState::Unknown => {
+                    Action::Stop { id, message, grace_seconds: Some(0) }
+                }
+                ContainerState::Created | ContainerState::Exited => Action::Remove(id),
+            });
+        }
     }
 
     /// Removes old containers. The newest two of each name are kept for their logs.

@@ -4,8 +4,8 @@
 //! desired (spec) --PodResizePending--> allocated (roster) --PodResizeInProgress--> applied (runtime, status)
 //! ```
 //!
-//! The agent writes no checkpoint: after a restart, the pod's status has the applied resources. The exception is a higher
-//! limit in `status.resources`, which is reported before it is applied.
+//! After a restart of the agent, the pod's status has the applied resources. The exceptions are a higher limit in `status.resources`,
+//! which is reported before it is applied, and a status from a backup (`worker/last_resize.rs`).
 
 use super::observed::containers;
 use super::resources::{self, List, Size};
@@ -82,14 +82,17 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
     let (Some(spec), Some(status)) = (&mut pod.spec, &pod.status) else { return pod };
     for container in containers_mut(spec) {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        let reported = statuses.find(|one| one.name == container.name).and_then(|one| one.resources.clone());
-        if let Some(reported) = reported.filter(|_| container.resources.is_some()) {
-            container.resources = Some(reported);
+        let reported = statuses.find(|one| one.name == container.name).and_then(|one| one.resources.as_ref());
+        if let Some((own, reported)) = container.resources.as_mut().zip(reported) {
+            copy_resizable(&mut own.requests, reported.requests.as_ref());
+            copy_resizable(&mut own.limits, reported.limits.as_ref());
         }
     }
     let overhead = resources::read(spec.overhead.as_ref());
     let restore = |own: &mut Option<List>, reported: &Option<List>| {
-        for (name, total) in resources::read(reported.as_ref()) {
+        for (name, total) in
+            resources::read(reported.as_ref()).into_iter().filter(|(name, _)| RESIZABLE.contains(&name.as_str()))
+        {
             if let Some(amount) = own.as_mut().and_then(|own| own.get_mut(&name)) {
                 amount.0 = total.minus(overhead.get(&name).copied().unwrap_or(Quantity::ZERO)).to_string();
             }
@@ -100,6 +103,17 @@ pub(crate) fn as_reported(pod: &Pod) -> Pod {
         restore(&mut own.limits, &reported.limits);
     }
     pod
+}
+
+/// Copies only CPU and memory, so that a forged status cannot add devices or remove other limits.
+fn copy_resizable(own: &mut Option<List>, reported: Option<&List>) {
+    for name in RESIZABLE {
+        if let Some(amount) = reported.and_then(|list| list.get(name)) {
+            own.get_or_insert_default().insert(name.to_owned(), amount.clone());
+        } else if own.as_mut().is_some_and(|list| list.remove(name).is_some() && list.is_empty()) {
+            *own = None;
+        }
+    }
 }
 
 /// The pod's limits that are higher in the spec than in `status.resources`.
@@ -167,7 +181,7 @@ pub(crate) fn needs_restart(container: &Container, from: Size, to: Size) -> bool
     })
 }
 
-fn containers_mut(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
+pub(super) fn containers_mut(spec: &mut PodSpec) -> impl Iterator<Item = &mut Container> {
     spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
 }
 
@@ -185,5 +199,16 @@ mod tests {
             let pod: Pod = serde_json::from_value(pod).unwrap();
             assert_eq!(raised_limits(&pod).contains_key("memory"), is_raised, "{reported}");
         }
+    }
+
+    #[test]
+    fn only_resizable_resources_are_taken_from_the_status() {
+        let containers = |limits| json!([{"name": "c", "resources": {"limits": limits}}]);
+        let pod = json!({
+            "spec": {"containers": containers(json!({"cpu": "1", "memory": "1Gi", "ephemeral-storage": "1Gi"}))},
+            "status": {"containerStatuses": containers(json!({"cpu": "2", "a.io/gpu": "8"}))},
+        });
+        let reported = json!(as_reported(&serde_json::from_value(pod).unwrap()));
+        assert_eq!(reported["spec"]["containers"], containers(json!({"cpu": "2", "ephemeral-storage": "1Gi"})));
     }
 }

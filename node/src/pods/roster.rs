@@ -5,8 +5,9 @@
 use super::observed::uid;
 use super::plan::{PodFailure, is_terminal};
 use super::resize::{self, Obstacle, Pinned, Requests};
-use super::resources;
+use super::{resources, stored};
 use crate::options::Capacity;
+use crate::static_pods::is_static;
 use api_machinery::amounts::Amounts;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
@@ -15,9 +16,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Interval at which [`Roster::termination`] and [`Roster::terminate`] check the entry of their pod.
 const STOP_POLL: Duration = Duration::from_millis(200);
+/// [`Roster::reclaim`] selects one in this many finished pods.
+const RECLAIM_DIVISOR: usize = 10;
+/// Time for the selected pods to remove their containers. Without it, each waiting pod would select further ones.
+const RECLAIM_PAUSE: Duration = Duration::from_secs(10);
 
 /// Entries by pod UID, and the resources that cannot be resized.
 #[derive(Default)]
@@ -38,13 +44,26 @@ pub(crate) struct Entry {
     allocated_requests: Arc<Amounts>,
     desired_requests: Arc<Amounts>,
     /// True if the pod has ended and its resources are free, even if the API server does not know that yet.
-    has_ended: bool,
+    pub(crate) has_ended: bool,
+    /// True if the pod has a running sandbox or container. It can have a final phase anyway, because other clients can set that.
+    is_running: bool,
+    pub(crate) leftovers: Leftovers,
     wake: Arc<Notify>,
+}
+
+/// The containers of a pod that has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Leftovers {
+    None,
+    /// They stay in the runtime because of their logs.
+    Kept,
+    /// [`Roster::reclaim`] asked the worker at this time to remove them.
+    RemovalRequested(Instant),
 }
 
 impl Entry {
     fn is_active(&self) -> bool {
-        !self.has_ended && !is_terminal(&self.pod)
+        !self.has_ended && (self.is_running || !is_terminal(&self.pod))
     }
 }
 
@@ -71,6 +90,8 @@ impl Roster {
             mirror: None,
             desired,
             has_ended: false,
+            is_running: false,
+            leftovers: Leftovers::None,
             wake,
         };
         self.0.lock().insert(uid(&entry.pod).to_owned(), entry);
@@ -173,6 +194,32 @@ impl Roster {
         entry.mirror.clone().filter(|_| entry.pod.metadata.deletion_timestamp.is_none())
     }
 
+    /// Records that a pod that has ended still has containers.
+    pub(crate) fn keep_leftovers(&self, uid: &str) {
+        if let Some(entry) = self.0.lock().get_mut(uid).filter(|entry| entry.leftovers == Leftovers::None) {
+            entry.leftovers = Leftovers::Kept;
+        }
+    }
+
+    /// Makes the pods that have finished first in the namespace of `waiting` remove their containers.
+    pub(crate) fn reclaim(&self, waiting: &Pod) {
+        let (mut entries, mut kept) = (self.0.lock(), Vec::new());
+        for entry in entries.values_mut().filter(|entry| entry.pod.metadata.namespace == waiting.metadata.namespace) {
+            match entry.leftovers {
+                Leftovers::RemovalRequested(at) if at.elapsed() < RECLAIM_PAUSE => return,
+                // Without its containers, the next agent would run a static pod again.
+                Leftovers::Kept if is_terminal(&entry.pod) && !is_static(&entry.pod) => kept.push(entry),
+                _ => {}
+            }
+        }
+        kept.sort_by_cached_key(|entry| stored::finished_at(&entry.pod));
+        kept.truncate(kept.len().div_ceil(RECLAIM_DIVISOR));
+        for entry in kept {
+            entry.leftovers = Leftovers::RemovalRequested(Instant::now());
+            entry.wake.notify_one();
+        }
+    }
+
     /// Makes the workers of pods that have ended sync again.
     pub(crate) fn wake_ended(&self) {
         self.0.lock().values().filter(|entry| !entry.is_active()).for_each(|entry| entry.wake.notify_one());
@@ -184,6 +231,19 @@ impl Roster {
         let mut entries = self.0.lock();
         let entry = entries.get_mut(uid(&pod)).unwrap();
         entry.pod = pod;
+    }
+
+    pub(crate) fn set_running(&self, uid: &str, is_running: bool) {
+        if let Some(entry) = self.0.lock().get_mut(uid) {
+            entry.is_running = is_running;
+        }
+    }
+
+    /// Reverts [`Self::set_ended`].
+    pub(crate) fn set_active(&self, uid: &str) {
+        if let Some(entry) = self.0.lock().get_mut(uid) {
+            (entry.has_ended, entry.leftovers) = (false, Leftovers::None);
+        }
     }
 
     pub(crate) fn set_ended(&self, uid: &str) {
@@ -280,5 +340,18 @@ mod tests {
         roster.retry_resizes(&NODE);
         let (_, message) = roster.get("a").unwrap().pending.unwrap();
         assert!(message.ends_with("requested: 3000, used: 2000, capacity: 4000"), "{message}");
+    }
+
+    #[test]
+    fn a_finished_static_pod_keeps_its_containers_in_a_full_namespace() {
+        for (annotation, is_kept) in [("kubernetes.io/config.hash", true), ("other", false)] {
+            let pod =
+                json!({"metadata": {"uid": "a", "annotations": {annotation: "a"}}, "status": {"phase": "Failed"}});
+            let (roster, pod) = (Roster::default(), Arc::new(serde_json::from_value(pod).unwrap()));
+            roster.add(Arc::clone(&pod), Arc::default());
+            roster.keep_leftovers("a");
+            roster.reclaim(&pod);
+            assert_eq!(roster.get("a").unwrap().leftovers == Leftovers::Kept, is_kept);
+        }
     }
 }

@@ -143,7 +143,7 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
     status.insert("allocatedResources".into(), allocated.unwrap_or(Value::Null));
     let listed = |all: Vec<Value>| if all.is_empty() { Value::Null } else { json!(all) };
     if (plan::is_terminal(pod) || health.termination.is_some()) && observed.containers.is_empty() {
-        // The containers were removed to free disk space. Their last statuses stay.
+        // The containers were removed to free disk space or capacity in the runtime. Their last statuses stay.
         return Value::Object(status);
     }
     let debuggers = ephemeral::all(pod).map(|container| {

@@ -6,10 +6,24 @@
 use super::observed::{KILLED_EXIT_CODE, Observed, containers, reported};
 use super::plan::is_restarted_by_spec;
 use super::plan::restart_rules::can_restart_all;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self, Container, ContainerStateTerminated, Pod};
 use node_cri::{ContainerState, ContainerStatus};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+/// Removes the containers and resources from the status of a pod that was just bound. No agent has written them, but they would count
+/// as the result of an earlier admission.
+pub(crate) fn clear_containers_and_resources(pod: &mut Pod) {
+    if let Some(status) = &mut pod.status {
+        (status.container_statuses, status.init_container_statuses, status.resources) = (None, None, None);
+    }
+}
+
+/// The time at which the last container has ended.
+pub(super) fn finished_at(pod: &Pod) -> Option<Timestamp> {
+    statuses(pod).filter_map(|one| Some(one.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0)).max()
+}
 
 /// The final ends in the status, by container name.
 pub(super) fn final_ends(pod: &Pod) -> BTreeMap<&str, &ContainerStateTerminated> {

@@ -6,6 +6,7 @@ mod hardware;
 mod image_volumes;
 mod images;
 mod isolation;
+mod last_resize;
 mod pace;
 mod readiness;
 mod reporting;
@@ -34,8 +35,10 @@ use crate::probes::Probes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
+use last_resize::LastResize;
 use node_cri::{ContainerState, Error};
 use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -94,6 +97,8 @@ pub struct Worker {
     cgroup_size: Option<Size>,
     /// True if a later change of these limits has failed, and may be partly applied.
     is_cgroup_uncertain: bool,
+    /// `None` on simulated nodes.
+    last_resize: Option<LastResize>,
 }
 
 impl Worker {
@@ -111,6 +116,7 @@ impl Worker {
             runtime: shared.runtime_name.clone(),
             ..status::Context::default()
         };
+        let last_resize = shared.options.real.as_ref().map(|real| LastResize::load(&real.root, &pod.borrow()));
         let probes = Probes::new(shared.options.node_ip.to_string());
         Self {
             shared,
@@ -138,24 +144,31 @@ impl Worker {
             is_failure_recorded: false,
             cgroup_size: None,
             is_cgroup_uncertain: false,
+            last_resize,
         }
     }
 
     /// Runs until the pod is gone or the agent stops. A stopping agent leaves the pod running.
     pub async fn run(mut self, token: CancellationToken) {
         let (shared, pod_uid) = (Arc::clone(&self.shared), uid(&self.pod.borrow()).to_owned());
-        let limits = async {
-            // Boxed, so that a pod without limits does not keep the memory of a measurement.
-            Box::pin(storage_limits::enforce(&shared, &pod_uid)).await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = self.keep_syncing(token) => {}
-            () = limits => {}
+        loop {
+            let limits = async {
+                // Boxed, so that a pod without limits does not keep the memory of a measurement.
+                Box::pin(storage_limits::enforce(&shared, &pod_uid)).await;
+                std::future::pending::<Infallible>().await
+            };
+            tokio::select! {
+                end = self.keep_syncing(&token) => if end == End::Final { return },
+                never = limits => match never {},
+            }
+            shared.roster.set_active(&pod_uid);
+            let new = Self::new(self.shared, self.pod, self.health.rejection, self.wake, self.removed);
+            // The delays stay, because clients can revert the phase again and again.
+            self = Self { backoff: self.backoff, pace: self.pace, pulls: self.pulls, ..new };
         }
     }
 
-    async fn keep_syncing(&mut self, token: CancellationToken) {
+    async fn keep_syncing(&mut self, token: &CancellationToken) -> End {
         let mut previous: Option<Arc<Pod>> = None;
         while !token.is_cancelled() {
             let woken = Arc::clone(&self.wake);
@@ -163,16 +176,23 @@ impl Worker {
             let pod = self.next_pod();
             let pod = self.written.apply(pod);
             if let Some(old) = previous.replace(Arc::clone(&pod)) {
+                if plan::is_terminal(&old) && !plan::is_terminal(&pod) {
+                    return End::Revived;
+                }
                 self.backoff.reset_changed(&old, &pod);
                 self.pulls.forget_replaced(&pod);
             }
             // Boxed, so that a waiting worker does not keep the memory of a whole sync.
             let outcome = Box::pin(self.step(&pod)).await;
             if self.removed.is_cancelled() {
-                return Box::pin(self.clean_up(&pod, &token)).await;
+                Box::pin(self.clean_up(&pod, token)).await;
+                break;
             }
             let wait = match outcome {
-                Ok(Outcome::Gone) => return self.shared.roster.set_ended(uid(&pod)),
+                Ok(Outcome::Gone) => {
+                    self.shared.roster.set_ended(uid(&pod));
+                    break;
+                }
                 Ok(Outcome::Again) => continue,
                 Ok(Outcome::Wait(wait)) => wait,
                 Err(error) => {
@@ -194,13 +214,17 @@ impl Worker {
             };
             tokio::select! {
                 biased;
-                () = token.cancelled() => return,
-                () = self.removed.cancelled() => return Box::pin(self.clean_up(&pod, &token)).await,
+                () = token.cancelled() => break,
+                () = self.removed.cancelled() => {
+                    Box::pin(self.clean_up(&pod, token)).await;
+                    break;
+                }
                 () = woken => {}
                 () = later => {}
-                changed = changed => if changed.is_err() { return },
+                changed = changed => if changed.is_err() { break },
             }
         }
+        End::Final
     }
 
     /// Returns the newest version of the pod with its allocated resources, and takes over the node's decisions about it.
@@ -220,11 +244,12 @@ impl Worker {
     async fn step(&mut self, pod: &Arc<Pod>) -> Result<Outcome, Failure> {
         let mut observed = Observed::read(self.shared.runtime.as_ref(), uid(pod)).await?;
         self.record_addresses(pod, &observed);
+        self.shared.roster.set_running(uid(pod), !observed.is_stopped());
         if !plan::is_terminal(pod) {
             observed.reset_interrupted_starts(pod, self.began_at);
         }
         self.read_termination_messages(pod, &mut observed).await;
-        // Under disk pressure, the agent itself removes all containers of a pod that has ended.
+        // Under disk pressure or in a full namespace, the agent itself removes all containers of a pod that has ended.
         let has_ended = plan::is_terminal(pod) || self.health.termination.is_some();
         let is_cleared = has_ended && observed.containers.is_empty();
         // Simulated containers are lost at each restart of the agent.
@@ -393,12 +418,11 @@ impl Worker {
             }
             Action::StopPod => self.stop_pod(pod, observed, grace_of_failure).await,
             Action::Remove(id) => {
-                self.shared.runtime.remove_container(id).await?;
+                if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
+                    self.remove_container(pod, one).await?;
+                }
                 self.stopping.remove(id);
                 self.unfinished_hooks.remove(id);
-                if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
-                    self.remove_container_files(pod, one).await;
-                }
                 Ok(false)
             }
             Action::Finish => Ok(false),
@@ -419,6 +443,15 @@ impl Worker {
     fn pods(&self, pod: &Pod) -> Api<Pod> {
         Api::namespaced(self.shared.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
     }
+}
+
+/// The reason why a worker has stopped syncing.
+#[derive(PartialEq)]
+enum End {
+    /// The pod is gone, or the agent stops.
+    Final,
+    /// The restore of a backup has undone the pod's final phase. The pod needs a new worker, which sets up its limits again.
+    Revived,
 }
 
 enum Outcome {

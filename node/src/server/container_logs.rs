@@ -2,8 +2,7 @@
 
 use super::{Backend, Caller};
 use crate::logs::{self, LogFile, LogOptions};
-use crate::pods::ephemeral;
-use crate::pods::observed::{containers, uid};
+use crate::pods::observed::{container_names, uid};
 use crate::static_pods::mirror;
 use api_client::key::escape;
 use axum::Extension;
@@ -130,8 +129,7 @@ pub(super) async fn pod_on_node(
 }
 
 fn without_spec(pod: Pod) -> (Pod, Vec<String>) {
-    let debuggers = ephemeral::all(&pod).map(|one| one.name.clone());
-    let names = containers(&pod).map(|one| one.name.clone()).chain(debuggers).collect();
+    let names = container_names(&pod).into_iter().map(str::to_owned).collect();
     let is_mirror = mirror::original(&pod).is_some();
     let ObjectMeta { name, namespace, uid, annotations, .. } = pod.metadata;
     let annotations = annotations.filter(|_| is_mirror);

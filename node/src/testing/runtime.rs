@@ -22,6 +22,8 @@ pub(crate) enum Fault {
     KeepsFailing,
     /// Each call fails as while the runtime restarts.
     Unavailable,
+    /// Each call fails as at the namespace's limit for containers.
+    NamespaceFull,
     /// Only the next call.
     Panics,
 }
@@ -37,6 +39,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) has_strict_groups: Option<bool>,
     /// A further address of each sandbox.
     pub(crate) extra_ip: Option<String>,
+    /// A tag, and the other image that it names after the first pull.
+    pub(crate) moved_tag: Option<(&'static str, &'static str)>,
     /// The log file of each listed container.
     pub(crate) log_path: String,
     /// The user namespace of each request for a sandbox or container.
@@ -57,6 +61,7 @@ impl FaultyRuntime {
             handlers: Arc::default(),
             has_strict_groups: None,
             extra_ip: None,
+            moved_tag: None,
             log_path: String::new(),
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
@@ -112,6 +117,7 @@ impl FaultyRuntime {
             }
             Some((_, Fault::Fails | Fault::KeepsFailing)) => Err(Error::new(ErrorKind::Other, "on purpose")),
             Some((_, Fault::Unavailable)) => Err(Error::new(ErrorKind::Unavailable, "on purpose")),
+            Some((_, Fault::NamespaceFull)) => Err(Error::new(ErrorKind::NamespaceFull, "on purpose")),
             Some((_, Fault::Panics)) => panic!("{call}: on purpose"),
         }
     }
@@ -225,13 +231,15 @@ impl Runtime for FaultyRuntime {
     }
 
     async fn list_images(&self) -> Result<Vec<Image>> {
-        self.before("list_images").await?;
-        self.inner.list_images().await
+        // Read first, so that a slow response is outdated.
+        let images = self.inner.list_images().await;
+        self.before("list_images").await.and(images)
     }
 
     async fn image_status(&self, image: &str) -> Result<Option<Image>> {
         self.before("image_status").await?;
-        self.inner.image_status(image).await
+        let moved = self.moved_tag.filter(|(tag, _)| *tag == image && self.was_called("pull_image"));
+        self.inner.image_status(moved.map_or(image, |(_, other)| other)).await
     }
 
     async fn cgroup_driver(&self) -> Result<Option<CgroupDriver>> {

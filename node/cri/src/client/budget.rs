@@ -37,6 +37,8 @@ pub(super) struct Budget {
 struct Usage {
     /// Size of the configurations in the latest list.
     configs: BytesByNamespace,
+    /// The part of `configs` that belongs to running containers.
+    running: BytesByNamespace,
     /// Size of the entries of the latest list.
     entries: BytesByNamespace,
     /// The containers that the latest list may lack. The call that creates one holds a second reference.
@@ -98,7 +100,10 @@ impl Usage {
             self.unlisted.push(Arc::clone(&new));
             return Ok(new);
         };
-        Err(Error::new(ErrorKind::Other, format!("{problem}; finished pods count until they are deleted")))
+        let others = self.configs.iter().filter(|(owner, _)| **owner != new.namespace);
+        let needed = others.chain(self.running.get_key_value(&new.namespace)).chain([(&new.namespace, &new.bytes)]);
+        let can_removal_help = fits(needed, &new.namespace, bytes_max);
+        Err(Error::new(if can_removal_help { ErrorKind::NamespaceFull } else { ErrorKind::Other }, problem))
     }
 
     /// The charges whose calls have ended. A list that begins now has their containers, if they exist.
@@ -109,11 +114,15 @@ impl Usage {
     fn update(&mut self, containers: &[proto::Container], completed_calls: &[Arc<Charge>]) {
         self.unlisted.retain(|charge| !completed_calls.iter().any(|other| Arc::ptr_eq(charge, other)));
         self.configs.clear();
+        self.running.clear();
         self.entries.clear();
         for container in containers {
             let label = |name| container.labels.get(name).map_or("", String::as_str);
             let (namespace, bytes) = (label(LABEL_POD_NAMESPACE), label(LABEL_BYTES).parse::<u32>().unwrap_or(0));
             *self.configs.entry(namespace.to_owned()).or_default() += u64::from(bytes);
+            if container.state() == proto::ContainerState::ContainerRunning {
+                *self.running.entry(namespace.to_owned()).or_default() += u64::from(bytes);
+            }
             *self.entries.entry(namespace.to_owned()).or_default() += container.encoded_len() as u64;
         }
     }
@@ -186,5 +195,19 @@ mod tests {
         let mut usage = Usage::default();
         usage.configs.insert("a".to_owned(), RESTART_FACTOR * 1600);
         add(&mut usage, "b", 800).unwrap();
+    }
+
+    #[test]
+    fn a_namespace_is_reported_as_full_only_if_the_removal_of_its_exited_containers_can_help() {
+        use proto::ContainerState::{ContainerExited, ContainerRunning};
+        let containers = [("a", "900", ContainerExited), ("a", "100", ContainerRunning), ("b", "200", ContainerExited)];
+        let containers = containers.map(|(namespace, bytes, state)| {
+            let labels = [(LABEL_POD_NAMESPACE.into(), namespace.into()), (LABEL_BYTES.into(), bytes.into())].into();
+            proto::Container { labels, state: state.into(), ..Default::default() }
+        });
+        let mut usage = Usage::default();
+        usage.update(&containers, &[]);
+        let kinds = [1400, 1401].map(|bytes| add(&mut usage, "a", bytes).unwrap_err().kind);
+        assert_eq!(kinds, [ErrorKind::NamespaceFull, ErrorKind::Other]);
     }
 }

@@ -247,20 +247,73 @@ async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_remov
 
 #[tokio::test(start_paused = true)]
 async fn disk_pressure_removes_the_containers_of_pods_that_have_ended() {
-    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
     pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c"}]});
     run_containers(&runtime, "p", &["c"], "exit:0").await;
-    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let _agent = start_under_disk_pressure(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+    until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_pod_stays_initialized_after_the_removal_of_its_containers() {
+    let mut pod = pod("p");
+    pod["spec"]["initContainers"] = json!([{"name": "i", "image": "exit:0"}]);
+    pod["status"] = json!({"phase": "Failed", "containerStatuses": [{"name": "c"}], "conditions": [{"type": "Initialized", "status": "True"}]});
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _agent = start_real_node(&api, &FaultyRuntime::new()).await;
+    let write = api.until(|write| write.path.ends_with("/pods/p/status").then(|| write.clone())).await;
+    assert!(condition(&write, "Initialized").is_none_or(|one| one["status"] == "True"), "{write:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_namespace_loses_the_containers_of_its_oldest_finished_pod_first() {
+    let runtime = FaultyRuntime::new();
+    let finished = |name: &str, namespace: &str, year: u32| {
+        let mut pod = pod(name);
+        pod["metadata"]["namespace"] = json!(namespace);
+        let state = json!({"terminated": {"finishedAt": format!("{year}-01-01T00:00:00Z")}});
+        pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c", "state": state}]});
+        ("pods", pod)
+    };
+    for name in ["foreign", "old", "new"] {
+        run_containers(&runtime, name, &["c"], "exit:0").await;
+    }
+    let api = FakeApi::new([
+        ("nodes", node()),
+        finished("foreign", "b", 2020),
+        finished("cleared", "a", 2021),
+        finished("old", "a", 2022),
+        finished("new", "a", 2023),
+    ]);
+    let _agent = start_real_node(&api, &runtime).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    runtime.inject("create_container", Fault::NamespaceFull);
+    for mut pod in ["p", "q"].map(pod) {
+        pod["spec"]["enableServiceLinks"] = json!(false);
+        api.change("pods", pod);
+    }
+    for (seconds, wanted) in [(3, [1, 0, 1]), (60, [1, 0, 0])] {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        let count = |uid| runtime.inner.list_containers(Some(uid)).now_or_never().unwrap().unwrap().len();
+        assert_eq!(["foreign", "old", "new"].map(count), wanted);
+    }
+}
+
+pub(super) async fn start_under_disk_pressure(
+    api: &FakeApi,
+    runtime: &FaultyRuntime,
+) -> (tempfile::TempDir, Supervisor) {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
     let (mut options, mut real) = options(folder.path());
     // No disk has that much space.
     real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
     options.real = Some(real);
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
-    until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
+    (folder, supervisor)
 }
 
 /// Writes 1 MiB to the emptyDir `e` of the pod `p`.
-fn exceed_size_limit(folder: &std::path::Path) {
+pub(super) fn exceed_size_limit(folder: &std::path::Path) {
     let empty_dir = crate::volumes::volume_folder(folder, "p", "empty-dir", "e");
     std::fs::create_dir_all(&empty_dir).unwrap();
     std::fs::write(empty_dir.join("file"), vec![1; 1 << 20]).unwrap();

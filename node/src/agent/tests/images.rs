@@ -46,6 +46,22 @@ async fn a_private_image_is_not_available_to_other_namespaces() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_private_image_stays_private_if_its_tag_moves_right_after_the_pull() {
+    let (mut runtime, api) = (FaultyRuntime::new(), api_with_private_image());
+    runtime.moved_tag = Some(("web", "newer"));
+    runtime.inner.pull_image("newer", None).await.unwrap();
+    let (folder, first) = start_real_node(&api, &runtime).await;
+    until(|| has_container(&runtime, 0)).await;
+    first.shut_down();
+    first.wait(Duration::from_secs(600)).await;
+
+    runtime.moved_tag = None;
+    let (api, second) = (FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &second).await.unwrap();
+    assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_private_image_needs_the_secret_or_the_credentials_of_its_pull() {
     for (case, namespace, secret, wanted) in [
         ("deleted", "a", json!({}), "ErrImageNeverPull"),

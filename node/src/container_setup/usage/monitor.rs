@@ -142,4 +142,14 @@ mod tests {
         assert!(usage.volumes["v"] >= 1 << 20 && usage.files >= 1 << 20, "{usage:?}");
         assert_eq!(usage.inodes, 1);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_forged_container_name_measures_no_folder_of_the_host() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let pod = json!({"status": {"containerStatuses": [{"name": root.path(), "containerID": "fake://x"}]}});
+        let runtime: Arc<dyn Runtime> = Arc::new(FaultyRuntime::new());
+        assert!(setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await.containers.is_empty());
+    }
 }

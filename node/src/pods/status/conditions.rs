@@ -72,7 +72,9 @@ impl StatusBuilder<'_> {
             ("True", false) => ("False", Some("ReadinessGatesNotReady"), Some(closed.join(", "))),
             _ => containers_ready.clone(),
         };
-        let initialised = if done || self.is_initialised() {
+        // The agent can remove the containers of a pod that has ended.
+        let was_initialised = phase == "Failed" && by_type.get("Initialized").is_some_and(|one| one.status == "True");
+        let initialised = if done || was_initialised || self.is_initialised() {
             ("True", done.then_some("PodCompleted"), None)
         } else {
             let incomplete = names(init);

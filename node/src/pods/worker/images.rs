@@ -192,26 +192,27 @@ impl Worker {
         let runtime = &self.shared.runtime;
         let mut pull = None;
         if let Some(setup) = self.shared.setup.as_ref().filter(|_| !credentials.is_empty()) {
-            let present = setup.pulled.present(runtime.as_ref()).await?;
-            pull = Some(setup.pulled.begin(image, present).await?);
+            pull = Some(setup.pulled.list_and_begin(runtime.as_ref(), image).await?);
         }
-        let (mut errors, mut is_pulled, mut is_for_all) = (Vec::<String>::new(), false, false);
+        let (mut errors, mut pulled, mut is_for_all) = (Vec::<String>::new(), None, false);
         let (mut id, mut grants) = (None::<String>, None::<[String; 2]>);
         let began = tokio::time::Instant::now();
         for (index, one) in tries.enumerate().take_while(|_| began.elapsed() < ATTEMPTS_TIME_MAX) {
             match runtime.pull_image(image, one).await {
                 Err(error) => add_error(&mut errors, pull_error_message(&error.message)),
-                Ok(_) => {
-                    is_pulled = true;
+                Ok(reference) => {
+                    pulled = Some(reference);
                     grants = logins.get(index).map(|login| login.grants(image));
                     is_for_all = provided.iter().any(|it| it.is_for_all && Some(&it.credentials) == one);
                     break;
                 }
             }
         }
+        let is_pulled = pulled.is_some();
         // The runtime can have the image also after an error.
         if let Some(setup) = self.shared.setup.as_ref().filter(|_| is_pulled || pull.is_some()) {
-            id = runtime.image_status(image).await?.map(|found| found.id);
+            // Another pull can have moved the tag meanwhile.
+            id = runtime.image_status(pulled.as_deref().unwrap_or(image)).await?.map(|found| found.id);
             let namespace = pod.metadata.namespace.as_deref().filter(|_| is_pulled && grants.is_none());
             let is_public = is_for_all || pull.is_none();
             if let Some(pull) = pull {

@@ -41,7 +41,9 @@ impl Worker {
     /// Returns true if all resources are applied. The pod's cgroup grows before its containers and shrinks after them.
     async fn try_to_resize(&mut self, pod: &Pod, observed: &Observed) -> Result<bool, String> {
         let wanted = Size::of_pod(pod);
-        let present = self.cgroup_size.unwrap_or_else(|| Size::of_pod(&resize::as_reported(pod)));
+        let present = self
+            .cgroup_size
+            .unwrap_or_else(|| Size::of_pod(&self.pod_before_restore(pod).unwrap_or_else(|| resize::as_reported(pod))));
         self.adopt_containers(pod, observed);
         self.report_raised_limits(pod).await?;
         self.set_cgroup(pod, wanted.widened(present)).await?;
@@ -80,6 +82,7 @@ impl Worker {
         }
         self.check_memory(pod, None, present, wanted)?;
         self.set_cgroup(pod, wanted).await?;
+        self.last_resize.iter_mut().for_each(|last| last.save(pod));
         if has_changed {
             self.shared.recorder.pod(pod, None, false, "ResizeCompleted", "Pod resize completed".to_owned());
         }
@@ -108,22 +111,29 @@ impl Worker {
         Ok(())
     }
 
-    /// Takes the resources of containers that an earlier run of the agent has started from the pod's status.
+    /// Takes the resources of containers that an earlier run of the agent has started from the pod's status, unless that is outdated.
     fn adopt_containers(&mut self, pod: &Pod, observed: &Observed) {
-        let mut as_reported = None;
+        let (mut as_reported, before_restore) = (None, self.pod_before_restore(pod));
         for one in observed.running() {
             if self.context.applied.contains_key(&one.id) {
                 continue;
             }
-            let source = match reported(pod).any(|(id, _)| id == one.id) {
-                true => as_reported.get_or_insert_with(|| resize::as_reported(pod)),
-                false => pod,
+            let source = match &before_restore {
+                Some(newer) => newer,
+                None if reported(pod).any(|(id, _)| id == one.id) => {
+                    as_reported.get_or_insert_with(|| resize::as_reported(pod))
+                }
+                None => pod,
             };
             let Some(container) = find(source, &one.name) else { continue };
             let mut applied = Applied::of(source, container);
             applied.is_uncertain = resize::may_report_unapplied_limits(pod);
             self.context.applied.insert(one.id.clone(), applied);
         }
+    }
+
+    fn pod_before_restore(&self, pod: &Pod) -> Option<Pod> {
+        self.last_resize.as_ref()?.pod_before_restore(pod)
     }
 
     /// Creates the pod's cgroup or changes its limits.

@@ -10,7 +10,7 @@ use crate::pods::status::Applied;
 use crate::pods::{config, ephemeral, resize, unsupported};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
-use node_cri::SandboxStatus;
+use node_cri::{ErrorKind, SandboxStatus};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -111,7 +111,12 @@ impl Worker {
         let created = runtime.create_container(&sandbox.id, &container_config, &sandbox_config).await;
         let id = match created {
             Ok(id) => id,
-            Err(error) => return Ok(self.cannot_create(pod, name, "CreateContainerError", error.description())),
+            Err(error) => {
+                if error.kind == ErrorKind::NamespaceFull {
+                    self.shared.roster.reclaim(pod);
+                }
+                return Ok(self.cannot_create(pod, name, "CreateContainerError", error.description()));
+            }
         };
         self.context.applied.insert(id.clone(), Applied::of(pod, container));
         self.shared.recorder.pod(pod, Some(name), false, "Created", "Container created".to_owned());

@@ -238,12 +238,18 @@ impl Worker {
         self.remove_folders(pod).await;
     }
 
-    /// Removes the log and the termination message of a removed container.
-    pub(super) async fn remove_container_files(&self, pod: &Pod, removed: &ContainerStatus) {
-        let Some(setup) = &self.shared.setup else { return };
-        if let Err(error) = setup.remove_container(pod, &removed.name, removed.attempt).await {
+    /// Removes a container that is not running, its log and its termination message.
+    pub(super) async fn remove_container(&self, pod: &Pod, one: &ContainerStatus) -> Result<(), Failure> {
+        // A container without a sandbox is known only from the status. A forged ID there would remove the container of another pod.
+        if !one.sandbox_id.is_empty() {
+            self.shared.runtime.remove_container(&one.id).await?;
+        }
+        if let Some(setup) = &self.shared.setup
+            && let Err(error) = setup.remove_container(pod, &one.name, one.attempt).await
+        {
             tracing::warn!(pod = pod.metadata.name, %error, "failed to remove the log of a container");
         }
+        Ok(())
     }
 
     /// Removes the pod's volumes and logs. Its containers must be gone.

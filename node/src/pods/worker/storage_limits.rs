@@ -34,7 +34,8 @@ pub(super) async fn enforce(shared: &Shared, uid: &str) {
                     }
                 }
             }
-            Ok(_) if plan::is_terminal(&pod) => return,
+            // A final phase is not enough: a client can revert it before the worker has seen it.
+            Ok(_) if shared.roster.get(uid).is_none_or(|entry| entry.has_ended) => return,
             Ok(_) => {}
             Err(error) => {
                 tracing::debug!(uid, %error, "failed to list the containers of a pod to measure them; retrying")

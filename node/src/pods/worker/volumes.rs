@@ -5,6 +5,7 @@ use crate::container_setup::fields::find;
 use crate::container_setup::storage;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::Plan;
+use crate::pods::roster::Leftovers;
 use crate::pods::unsupported::Rejection;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -102,17 +103,25 @@ impl Worker {
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         // The runtime may need the space of the volumes to remove a container.
-        let removed = self.remove_containers_under_pressure(pod, observed).await;
+        let removed = self.remove_containers_if_needed(pod, observed).await;
         self.release_volumes(pod).await.and(removed)
     }
 
-    async fn remove_containers_under_pressure(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        if self.shared.state.borrow().pressure.disk {
-            // The disk may be full because of the pod's writable layers and logs.
-            for one in &observed.containers {
-                self.shared.runtime.remove_container(&one.id).await?;
-                self.remove_container_files(pod, one).await;
-            }
+    /// Removes the containers and logs of a pod that has ended, if the disk or the namespace's limit for containers is full.
+    async fn remove_containers_if_needed(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        if observed.containers.is_empty() {
+            return Ok(());
+        }
+        let roster = &self.shared.roster;
+        if roster.get(uid(pod)).is_some_and(|entry| matches!(entry.leftovers, Leftovers::RemovalRequested(_))) {
+            let message = "Removing the containers and logs: the namespace has reached its limit on this node";
+            self.shared.recorder.pod(pod, None, false, "ContainersRemoved", message.to_owned());
+        } else if !self.shared.state.borrow().pressure.disk {
+            roster.keep_leftovers(uid(pod));
+            return Ok(());
+        }
+        for one in &observed.containers {
+            self.remove_container(pod, one).await?;
         }
         Ok(())
     }

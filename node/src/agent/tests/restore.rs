@@ -1,0 +1,84 @@
+//! Pods that the restore of a backup returns to an earlier state.
+
+use super::eviction::exceed_size_limit;
+use super::*;
+
+/// Starts an agent with the pod `p` in the phase `Failed`, and restores the pod as running.
+async fn revive(mut pod: Value) -> (FakeApi, (tempfile::TempDir, Supervisor)) {
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["status"]["phase"] = json!("Failed");
+    let (runtime, api) = (FaultyRuntime::new(), FakeApi::new([("nodes", node()), ("pods", pod.clone())]));
+    let agent = start_real_node(&api, &runtime).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    pod["status"]["phase"] = json!("Running");
+    api.change("pods", pod);
+    until(|| runtime.was_called("start_container")).await;
+    (api, agent)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_pod_that_is_restored_as_running_has_storage_limits() {
+    let mut pod = pod("p");
+    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+    let (api, (folder, _supervisor)) = revive(pod).await;
+    exceed_size_limit(folder.path());
+    until(|| api.writes().iter().any(|write| write.body["reason"] == "Evicted")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_pod_that_is_restored_as_running_counts_for_admission() {
+    let [first, second] = ["p", "q"].map(|name| {
+        let mut pod = pod(name);
+        pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
+        pod
+    });
+    let (api, _agent) = revive(first).await;
+    api.change("pods", second);
+    let status = api.until(|write| write.path.ends_with("/pods/q/status").then(|| write.body["status"].clone())).await;
+    assert_eq!(status["reason"], "NodePorts");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_is_not_in_the_restored_spec_is_removed() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["ephemeralContainers"] = json!([{"name": "older", "image": "web"}]);
+    run_containers(&runtime, "p", &["c", "older", "newer"], "web").await;
+    let _agent = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+    until(|| runtime.was_called("remove_container")).await;
+    let left = runtime.inner.list_containers(None).await.unwrap();
+    assert_eq!(BTreeSet::from_iter(left.iter().map(|one| one.name.as_str())), ["c", "older"].into());
+    assert!(left.iter().all(|one| one.state == ContainerState::Running && one.attempt == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_agent_reverts_a_resize_that_is_newer_than_the_backup() {
+    for policy in ["NotRequired", "RestartContainer"] {
+        let limited = |generation: i64, cpu: &str| {
+            let mut pod = pod("p");
+            pod["metadata"]["generation"] = json!(generation);
+            pod["spec"]["enableServiceLinks"] = json!(false);
+            pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1m"}, "limits": {"cpu": cpu}});
+            pod["spec"]["containers"][0]["resizePolicy"] = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
+            pod
+        };
+        let (runtime, backup) = (FaultyRuntime::new(), || FakeApi::new([("nodes", node()), ("pods", limited(1, "2"))]));
+        let quota = || {
+            let all = runtime.inner.list_containers(None).now_or_never()?.ok()?;
+            let running = all.iter().find(|one| one.state == ContainerState::Running)?;
+            Some(runtime.updated(&running.id).unwrap_or(runtime.created().pop()?.resources).cpu_quota)
+        };
+        let api = backup();
+        let (folder, first) = start_real_node(&api, &runtime).await;
+        until(|| quota() == Some(200_000)).await;
+        api.change("pods", limited(2, "1"));
+        until(|| quota() == Some(100_000)).await;
+        first.shut_down();
+        first.wait(Duration::from_secs(600)).await;
+
+        let (options, second) = (options(folder.path()).0, Supervisor::new());
+        start(backup().client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
+        until(|| quota() == Some(200_000)).await;
+        second.shut_down();
+        second.wait(Duration::from_secs(600)).await;
+    }
+}
