@@ -194,10 +194,12 @@ impl Roster {
         entry.mirror.clone().filter(|_| entry.pod.metadata.deletion_timestamp.is_none())
     }
 
-    /// Records that a pod that has ended still has containers.
-    pub(crate) fn keep_leftovers(&self, uid: &str) {
-        if let Some(entry) = self.0.lock().get_mut(uid).filter(|entry| entry.leftovers == Leftovers::None) {
-            entry.leftovers = Leftovers::Kept;
+    /// Records if a pod that has ended still has containers. A requested removal stays recorded.
+    pub(crate) fn set_has_leftovers(&self, uid: &str, has_any: bool) {
+        if let Some(entry) = self.0.lock().get_mut(uid)
+            && !matches!(entry.leftovers, Leftovers::RemovalRequested(_))
+        {
+            entry.leftovers = if has_any { Leftovers::Kept } else { Leftovers::None };
         }
     }
 
@@ -349,7 +351,7 @@ mod tests {
                 json!({"metadata": {"uid": "a", "annotations": {annotation: "a"}}, "status": {"phase": "Failed"}});
             let (roster, pod) = (Roster::default(), Arc::new(serde_json::from_value(pod).unwrap()));
             roster.add(Arc::clone(&pod), Arc::default());
-            roster.keep_leftovers("a");
+            roster.set_has_leftovers("a", true);
             roster.reclaim(&pod);
             assert_eq!(roster.get("a").unwrap().leftovers == Leftovers::Kept, is_kept);
         }

@@ -176,7 +176,7 @@ impl Worker {
             let pod = self.next_pod();
             let pod = self.written.apply(pod);
             if let Some(old) = previous.replace(Arc::clone(&pod)) {
-                if plan::is_terminal(&old) && !plan::is_terminal(&pod) {
+                if plan::is_terminal(&old) && !plan::is_terminal(&pod) && pod.metadata.deletion_timestamp.is_none() {
                     return End::Revived;
                 }
                 self.backoff.reset_changed(&old, &pod);

@@ -275,7 +275,7 @@ async fn a_full_namespace_loses_the_containers_of_its_oldest_finished_pod_first(
         pod["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c", "state": state}]});
         ("pods", pod)
     };
-    for name in ["foreign", "old", "new"] {
+    for name in ["foreign", "cleared", "old", "new"] {
         run_containers(&runtime, name, &["c"], "exit:0").await;
     }
     let api = FakeApi::new([
@@ -286,6 +286,10 @@ async fn a_full_namespace_loses_the_containers_of_its_oldest_finished_pod_first(
         finished("new", "a", 2023),
     ]);
     let _agent = start_real_node(&api, &runtime).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let cleared = runtime.inner.list_containers(Some("cleared")).await.unwrap().remove(0);
+    runtime.inner.remove_container(&cleared.id).await.unwrap();
+    api.change("pods", finished("cleared", "a", 2021).1);
     tokio::time::sleep(Duration::from_secs(30)).await;
     runtime.inject("create_container", Fault::NamespaceFull);
     for mut pod in ["p", "q"].map(pod) {

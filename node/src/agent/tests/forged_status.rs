@@ -74,15 +74,20 @@ async fn a_pod_with_a_forged_final_phase_is_evicted_during_its_grace_period() {
     until(|| !has_container(&runtime, 0)).await;
 }
 
+fn limited_pod() -> Value {
+    let mut pod = pod("p");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+    pod
+}
+
 /// Starts a pod with a limited emptyDir. After its first pull, which has the fault, the pod is `Failed` for some time.
 async fn fail_briefly(
     runtime: &FaultyRuntime,
     fault: Fault,
     seconds: u64,
 ) -> (FakeApi, (tempfile::TempDir, Supervisor)) {
-    let mut pod = pod("p");
-    pod["spec"]["enableServiceLinks"] = json!(false);
-    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {"sizeLimit": "64Ki"}}]);
+    let mut pod = limited_pod();
     runtime.inject("pull_image", fault);
     let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
     let agent = start_real_node(&api, runtime).await;
@@ -109,4 +114,24 @@ async fn a_reverted_final_phase_does_not_reset_the_back_off_of_pulls() {
     let runtime = FaultyRuntime::new();
     let _agent = fail_briefly(&runtime, Fault::Fails, 1).await;
     assert!(!runtime.was_called("create_container"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reverted_final_phases_of_a_deleted_pod_do_not_cancel_the_measurement_of_its_storage() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), limited_pod());
+    runtime.inject("stop_container", Fault::Takes(Duration::from_secs(10)));
+    runtime.inject("writable_layer", Fault::Takes(Duration::from_secs(3)));
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let (folder, _supervisor) = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("start_container")).await;
+    exceed_size_limit(folder.path());
+    pod["metadata"]["deletionTimestamp"] = json!("2099-01-01T00:00:00Z");
+    for round in 0..120 {
+        // Each shorter grace period interrupts the stop, until the pod is evicted.
+        pod["metadata"]["deletionGracePeriodSeconds"] = json!(1_000_000 - round);
+        pod["status"]["phase"] = json!(["Failed", "Running"][round % 2]);
+        api.change("pods", pod.clone());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(!has_container(&runtime, 0));
 }

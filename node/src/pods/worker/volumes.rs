@@ -109,20 +109,21 @@ impl Worker {
 
     /// Removes the containers and logs of a pod that has ended, if the disk or the namespace's limit for containers is full.
     async fn remove_containers_if_needed(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
+        let roster = &self.shared.roster;
+        roster.set_has_leftovers(uid(pod), !observed.containers.is_empty());
         if observed.containers.is_empty() {
             return Ok(());
         }
-        let roster = &self.shared.roster;
         if roster.get(uid(pod)).is_some_and(|entry| matches!(entry.leftovers, Leftovers::RemovalRequested(_))) {
             let message = "Removing the containers and logs: the namespace has reached its limit on this node";
             self.shared.recorder.pod(pod, None, false, "ContainersRemoved", message.to_owned());
         } else if !self.shared.state.borrow().pressure.disk {
-            roster.keep_leftovers(uid(pod));
             return Ok(());
         }
         for one in &observed.containers {
             self.remove_container(pod, one).await?;
         }
+        roster.set_has_leftovers(uid(pod), false);
         Ok(())
     }
 
