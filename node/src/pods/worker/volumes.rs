@@ -107,7 +107,7 @@ impl Worker {
         self.release_volumes(pod).await.and(removed)
     }
 
-    /// Removes the containers and logs of a pod that has ended, if the disk or the namespace's limit for containers is full.
+    /// Removes the containers and logs of a pod that has ended, under disk pressure or if its namespace is full.
     async fn remove_containers_if_needed(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         let roster = &self.shared.roster;
         roster.set_has_leftovers(uid(pod), !observed.containers.is_empty());

@@ -1,0 +1,108 @@
+//! Single steps of a worker. `agent/tests.rs` tests whole syncs.
+
+use super::*;
+use crate::container_setup::ContainerSetup;
+use crate::events::Recorder;
+use crate::testing::api::FakeApi;
+use crate::testing::runtime::FaultyRuntime;
+use serde_json::json;
+use std::path::Path;
+
+fn shared(root: &Path) -> Shared {
+    Shared {
+        client: FakeApi::new([]).client(),
+        runtime: Arc::new(FaultyRuntime::new()),
+        recorder: Recorder::disconnected(),
+        options: Arc::new(crate::testing::options(root).0),
+        setup: None,
+        runtime_name: String::new(),
+        roster: Default::default(),
+        cgroups: None,
+        state: Default::default(),
+    }
+}
+
+#[tokio::test]
+async fn a_worker_forgets_a_stopped_container_when_it_removes_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let shared = Arc::new(shared(folder.path()));
+    let (_sender, pod) = watch::channel(Arc::new(Pod::default()));
+    let mut worker = Worker::new(shared, pod, None, Arc::default(), CancellationToken::new());
+    worker.stopping.extend(["old".to_owned(), "new".to_owned()]);
+    worker.act(&Pod::default(), &Observed::default(), &Action::Remove("old".to_owned()), None).await.unwrap();
+    assert_eq!(worker.stopping, BTreeSet::from(["new".to_owned()]));
+}
+
+#[tokio::test]
+async fn a_failed_removal_of_the_volumes_of_an_ended_pod_is_retried() {
+    let folder = tempfile::tempdir().unwrap();
+    // The root of `setup` is a file, which only `ContainerSetup::remove_volumes` reports as an error.
+    let blocked = folder.path().join("blocked");
+    std::fs::write(&blocked, "").unwrap();
+    let (options, real) = crate::testing::options(&blocked);
+    let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+    let shared = Arc::new(Shared { setup: Some(Arc::new(setup)), ..shared(folder.path()) });
+    let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p"},
+        "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Failed"}});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new());
+    assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(Some(_))));
+    std::fs::remove_file(&blocked).unwrap();
+    assert!(matches!(worker.step(&pod).await.unwrap(), Outcome::Wait(None)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_keeps_failing_is_retried_with_a_back_off() {
+    let folder = tempfile::tempdir().unwrap();
+    let (options, real) = crate::testing::options(folder.path());
+    let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+    let shared = Arc::new(Shared { setup: Some(Arc::new(setup)), ..shared(folder.path()) });
+    let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p"}, "spec": {
+        "containers": [{"name": "c", "image": "web", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}],
+        "volumes": [{"name": "v", "configMap": {"name": "missing"}}]}});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new());
+    for seconds in [2, 2, 4, 8, 16, 32, 60, 60] {
+        let Outcome::Wait(Some(wait)) = worker.step(&pod).await.unwrap() else { panic!("no retry") };
+        assert_eq!(wait.as_secs(), seconds);
+        tokio::time::advance(wait).await;
+    }
+}
+
+/// Syncs the pod `p`, which the watch shows as deleted, and returns the bodies of the writes.
+async fn finish_deleted_pod(api: &FakeApi) -> Vec<serde_json::Value> {
+    let folder = tempfile::tempdir().unwrap();
+    let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+        "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running"}});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+    let shared = Arc::new(Shared { client: api.client(), ..shared(folder.path()) });
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let _ = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new()).step(&pod).await;
+    api.writes().into_iter().map(|write| write.body).collect()
+}
+
+#[tokio::test]
+async fn a_restored_pod_is_not_deleted_for_its_earlier_deletion() {
+    for (uid, is_restored) in [("p", true), ("another", false)] {
+        let api = FakeApi::new([("pods", json!({"metadata": {"name": "p", "uid": uid}}))]);
+        assert_eq!(finish_deleted_pod(&api).await.is_empty(), is_restored);
+    }
+}
+
+#[tokio::test]
+async fn a_deleted_pod_fails_if_its_final_status_is_too_large() {
+    for (message, is_too_large) in
+        [("etcdserver: request is too large", true), ("etcdserver: request timed out", false)]
+    {
+        let api = FakeApi::new([]);
+        api.respond_at(
+            "/pods/p/status",
+            json!({"kind": "Status", "status": "Failure", "message": message, "code": 500}),
+        );
+        let writes = finish_deleted_pod(&api).await;
+        let second = writes.get(1).map(|body| body["status"].clone());
+        assert_eq!(second, is_too_large.then(|| json!({"phase": "Failed"})));
+    }
+}
