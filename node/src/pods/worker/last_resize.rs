@@ -54,14 +54,35 @@ impl LastResize {
             containers: containers(pod).map(|one| one.resources.clone()).collect(),
         };
         if self.record.as_deref() != Some(&record) {
-            if let Err(error) = records::write(&self.file, &record) {
-                tracing::warn!(pod = pod.metadata.name, error, "failed to record the resources of a pod");
+            match records::write(&self.file, &record) {
+                Ok(()) => self.record = Some(Box::new(record)),
+                Err(error) => {
+                    tracing::warn!(pod = pod.metadata.name, error, "failed to record the resources of a pod; retrying");
+                }
             }
-            self.record = Some(Box::new(record));
         }
     }
 }
 
 fn generation(pod: &Pod) -> i64 {
     pod.metadata.generation.unwrap_or(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn a_failed_write_is_repeated_at_the_next_sync() {
+        let root = tempfile::tempdir().unwrap();
+        let pod = from_value(json!({"metadata": {"uid": "u", "generation": 2}})).unwrap();
+        let mut last = LastResize::load(root.path(), &pod);
+        // A file cannot replace a folder.
+        std::fs::create_dir_all(&last.file).unwrap();
+        last.save(&pod);
+        std::fs::remove_dir(&last.file).unwrap();
+        last.save(&pod);
+        assert!(LastResize::load(root.path(), &pod).record.is_some());
+    }
 }

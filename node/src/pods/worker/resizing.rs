@@ -14,6 +14,8 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use node_cri::ContainerState;
 use serde_json::json;
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 
 impl Worker {
     /// Resizes the pod, and marks the containers that need a restart for it. An error only becomes a condition of the pod,
@@ -114,13 +116,14 @@ impl Worker {
     /// Takes the resources of containers that an earlier run of the agent has started from the pod's status, unless that is outdated.
     fn adopt_containers(&mut self, pod: &Pod, observed: &Observed) {
         let (mut as_reported, before_restore) = (None, self.pod_before_restore(pod));
+        let reported_ids = LazyCell::new(|| reported(pod).map(|(id, _)| id).collect::<BTreeSet<_>>());
         for one in observed.running() {
             if self.context.applied.contains_key(&one.id) {
                 continue;
             }
             let source = match &before_restore {
                 Some(newer) => newer,
-                None if reported(pod).any(|(id, _)| id == one.id) => {
+                None if reported_ids.contains(one.id.as_str()) => {
                     as_reported.get_or_insert_with(|| resize::as_reported(pod))
                 }
                 None => pod,
