@@ -5,6 +5,7 @@ mod stop;
 
 use crate::agent::{self, StartError};
 use crate::disk_reserve;
+use crate::files::tree;
 use crate::options::{Capacity, Options};
 use crate::pod_network::{self, Peers};
 use crate::tasks::{blocking_in_place, keep_running, spawn};
@@ -120,7 +121,8 @@ async fn try_to_start(
             containerd.ready(&runtime).await?;
             tracing::info!(socket = %containerd.socket().display(), "containerd is ready");
             containerd.importer().import_folder(&images).await;
-            let mut runtime = runtime.supervised(containerd.importer()).with_budget(containerd.config_bytes_max());
+            let mut runtime =
+                runtime.supervised(containerd.importer(), tree::remove).with_budget(containerd.config_bytes_max());
             if let Some(peers) = network {
                 runtime = runtime.restricting_sources();
                 pod_network::start(peers, &options.node_name, containerd, runtime.clone(), supervisor);

@@ -8,9 +8,14 @@ mod convert;
 mod exec;
 mod frames;
 mod images;
+mod lengths;
+mod locks;
 mod pins;
 mod sources;
 mod watch;
+mod written_files;
+
+pub use written_files::RemoveTree;
 
 use crate::image::{Importer, PAUSE_IMAGE};
 use crate::runtime::{Error, ErrorKind, Result, Runtime};
@@ -65,7 +70,12 @@ pub struct Client {
     importer: Option<Importer>,
     /// Locked while the image of sandboxes is imported again.
     pause_import: Arc<tokio::sync::Mutex<()>>,
-    pin_locks: Arc<pins::Locks>,
+    /// By image ID. `ctr` replaces a name by deleting it first, so a second call could remove a pin that is in use.
+    pin_locks: Arc<locks::Locks>,
+    /// Set together with `importer`.
+    remove_tree: Option<RemoveTree>,
+    /// By container ID, so that the retries of a slow removal take no further threads.
+    removal_locks: Arc<locks::Locks>,
     restricts_sources: bool,
     budget: Arc<budget::Budget>,
     /// `None` if the budget is not enforced.
@@ -95,6 +105,8 @@ impl Client {
             importer: None,
             pause_import: Arc::default(),
             pin_locks: Arc::default(),
+            remove_tree: None,
+            removal_locks: Arc::default(),
             restricts_sources: false,
             budget: Arc::default(),
             config_bytes_max: None,
@@ -102,8 +114,9 @@ impl Client {
     }
 
     /// Marks the runtime as the agent's own containerd, which uses cgroupfs and may be too old for image volumes.
-    pub fn supervised(self, importer: Importer) -> Self {
-        Self { importer: Some(importer), ..self }
+    /// `remove_tree` removes the files that containers have written.
+    pub fn supervised(self, importer: Importer, remove_tree: RemoveTree) -> Self {
+        Self { importer: Some(importer), remove_tree: Some(remove_tree), ..self }
     }
 
     /// Lets pods send IPv6 packets only from their own addresses, and enables [`Security::needs_frame_filter`].
@@ -239,6 +252,7 @@ impl Runtime for Client {
     }
 
     async fn remove_pod_sandbox(&self, id: &str) -> Result<()> {
+        self.remove_files_of_sandbox(id).await?;
         let request = proto::RemovePodSandboxRequest { pod_sandbox_id: id.to_owned() };
         ignore_not_found(call(request, CALL_TIMEOUT, async |call| self.runtime().remove_pod_sandbox(call).await).await)
     }
@@ -272,6 +286,7 @@ impl Runtime for Client {
     }
 
     async fn create_container(&self, sandbox: &str, config: &ContainerConfig, pod: &SandboxConfig) -> Result<String> {
+        lengths::check_container(config)?;
         let mut converted = convert::container_config(config, pod);
         let _charge = self.charge(&mut converted).await?;
         if self.restricts_sources {
@@ -313,6 +328,7 @@ impl Runtime for Client {
     }
 
     async fn remove_container(&self, id: &str) -> Result<()> {
+        self.remove_files_of_container(id).await?;
         let request = proto::RemoveContainerRequest { container_id: id.to_owned() };
         ignore_not_found(call(request, CALL_TIMEOUT, async |call| self.runtime().remove_container(call).await).await)
     }
@@ -342,6 +358,7 @@ impl Runtime for Client {
         let id = id.to_owned();
         Ok(match stream.clone() {
             Stream::Exec(cmd, Stdio { stdin, stdout, stderr, tty }) => {
+                lengths::check_command(&cmd)?;
                 let request = proto::ExecRequest { container_id: id, cmd, stdin, stdout, stderr, tty };
                 call(request, CALL_TIMEOUT, async |call| self.runtime().exec(call).await).await?.url
             }
@@ -358,6 +375,7 @@ impl Runtime for Client {
     }
 
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput> {
+        lengths::check_command(command)?;
         let request =
             proto::ExecSyncRequest { container_id: id.to_owned(), cmd: command.to_vec(), timeout: seconds(timeout) };
         // The runtime stops the command after its timeout. Wait longer than that for the response.
@@ -377,10 +395,10 @@ impl Runtime for Client {
     }
 
     fn mounted_folders(&self, container: &ContainerStatus) -> Option<MountedFolders> {
-        let root = self.importer.as_ref()?.root().join("io.containerd.grpc.v1.cri");
+        let importer = self.importer.as_ref()?;
         Some(MountedFolders {
-            sandbox: root.join("sandboxes").join(&container.sandbox_id),
-            volumes: root.join("containers").join(&container.id).join("volumes"),
+            sandbox: importer.root().join("io.containerd.grpc.v1.cri/sandboxes").join(&container.sandbox_id),
+            volumes: written_files::volumes_folder(importer, &container.id),
         })
     }
 

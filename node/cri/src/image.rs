@@ -25,7 +25,7 @@ const READ_BYTES: usize = 1 << 20;
 /// Longest wait for the disk after an import or a pull. Then the image is used although it is not durable yet.
 const SYNC_MAX: Duration = Duration::from_secs(30);
 /// The containerd namespace that CRI uses.
-const NAMESPACE: &str = "k8s.io";
+pub(crate) const NAMESPACE: &str = "k8s.io";
 
 /// Contents and configuration of an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

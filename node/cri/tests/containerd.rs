@@ -165,11 +165,12 @@ async fn scenario(directory: &Path) {
     a_host_port_does_not_take_over_the_dns_addresses(&client, &pod).await;
     stopped_sandboxes_do_not_block_the_periodic_list(&client, &pod).await;
     large_configurations_are_limited(&client, &pod, directory).await;
-    let client = client.supervised(importer.clone());
+    let client = client.supervised(importer.clone(), |path| Command::new("rm").arg("-rf").arg(path).status().map(drop));
     a_removed_pause_image_is_imported_again(&client, &pod).await;
     images_with_huge_user_names_are_removed(&client, &importer).await;
     an_image_that_is_imported_over_a_tag_can_be_used(&client, &importer, &pod, image).await;
     hostile_images::the_folder_of_a_volume_in_an_image_is_known(&client, &pod).await;
+    hostile_images::deeply_nested_folders_are_removed_with_their_container(&client, &pod, directory).await;
     hostile_images::an_invalid_stop_signal_does_not_keep_a_container_running(&client, &pod).await;
     hostile_images::a_failed_pull_does_not_block_an_image_without_a_pin(&client, &pod, directory).await;
     hostile_images::a_forged_manifest_does_not_block_an_image_volume(&client, directory).await;

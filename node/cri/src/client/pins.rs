@@ -9,9 +9,6 @@
 use super::{Client, proto};
 use crate::image::Importer;
 use crate::runtime::{Error, ErrorKind, Result};
-use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,18 +23,6 @@ const LISTING_MAX: Duration = Duration::from_secs(2);
 const LISTING_PERIOD: Duration = Duration::from_millis(20);
 /// Time that CRI gets to repair the names of an image.
 const REPAIR_PAUSE: Duration = Duration::from_millis(200);
-
-/// One lock per image ID. `ctr` replaces a name by deleting it first, so a second call could remove a pin that is in use.
-#[derive(Debug, Default)]
-pub(super) struct Locks(Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
-
-impl Locks {
-    fn of(&self, id: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock();
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(locks.entry(id.to_owned()).or_default())
-    }
-}
 
 impl Client {
     /// Adds a pin to an image of the agent's own containerd, unless it has one. After an error the image must not be used.

@@ -50,3 +50,31 @@ async fn a_grace_period_of_any_length_is_accepted() {
     let client = Client::connect(&folder.path().join("none"));
     assert_eq!(client.stop_container("c", Duration::MAX / 2).await.unwrap_err().kind, ErrorKind::Unavailable);
 }
+
+#[tokio::test]
+async fn long_texts_do_not_reach_the_runtime() {
+    let folder = tempfile::tempdir().unwrap();
+    let client = Client::connect(&folder.path().join("none"));
+    let changes: [fn(&mut ContainerConfig, String); 8] = [
+        |config, text| config.command.push(text),
+        |config, text| config.args.push(text),
+        |config, text| config.envs.push(("A".to_owned(), text)),
+        |config, text| config.envs.push((text, String::new())),
+        |config, text| config.working_dir = text,
+        |config, text| config.mounts.push(Mount { container_path: text, ..Mount::default() }),
+        |config, text| config.devices.push(Device { container_path: text, ..Device::default() }),
+        |config, text| config.security.app_armor = Some(Profile::Localhost(text)),
+    ];
+    for (bytes, kind) in [(4_000, ErrorKind::Unavailable), (140_000, ErrorKind::Other)] {
+        let words = ["x".repeat(bytes)];
+        for (number, change) in changes.iter().enumerate() {
+            let mut config = ContainerConfig::default();
+            change(&mut config, words[0].clone());
+            let created = client.create_container("s", &config, &SandboxConfig::default()).await;
+            assert_eq!(created.unwrap_err().kind, kind, "{number}");
+        }
+        assert_eq!(client.exec_sync("c", &words, CALL_TIMEOUT).await.unwrap_err().kind, kind);
+        let stdio = Stdio { stdin: false, stdout: true, stderr: false, tty: false };
+        assert_eq!(client.stream_url("c", &Stream::Exec(words.into(), stdio)).await.unwrap_err().kind, kind);
+    }
+}

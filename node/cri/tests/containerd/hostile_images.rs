@@ -4,11 +4,14 @@ use super::remove_sandbox;
 use node_cri::image::{PAUSE_IMAGE, tar};
 use node_cri::{Client, ContainerConfig, ContainerState, Runtime, SandboxConfig};
 use parking_lot::Mutex;
+use rustix::net::sockopt::socket_peercred;
+use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -22,6 +25,33 @@ pub(super) async fn the_folder_of_a_volume_in_an_image_is_known(client: &Client,
     let folders = client.mounted_folders(&client.container_status(&id).await.unwrap()).unwrap();
     assert!(std::fs::read_dir(folders.volumes).unwrap().any(|volume| volume.unwrap().path().join("file").exists()));
     remove_sandbox(client, &sandbox).await;
+}
+
+pub(super) async fn deeply_nested_folders_are_removed_with_their_container(
+    client: &Client,
+    pod: &SandboxConfig,
+    directory: &Path,
+) {
+    // With fewer file descriptors than levels, containerd cannot remove the folders itself.
+    let socket = UnixStream::connect(directory.join("containerd.sock")).unwrap();
+    let containerd = Some(socket_peercred(socket).unwrap().pid);
+    prlimit(containerd, Resource::Nofile, Rlimit { current: Some(1024), ..getrlimit(Resource::Nofile) }).unwrap();
+    let (registry, sandbox) = (Registry::start(), client.run_pod_sandbox(pod).await.unwrap());
+    let image = client.pull_image(&registry.tag("deep", &registry.image("", "TERM")), None).await.unwrap();
+    let [layer, volume] = ["/nested", "/data/nested"].map(|top| top.to_owned() + &"/d".repeat(1200));
+    let nest = ["/bin/busybox", "mkdir", "-p", &layer, &volume].map(str::to_owned);
+    let ids = [run(client, &sandbox, pod, "a", image.clone()).await, run(client, &sandbox, pod, "b", image).await];
+    for id in &ids {
+        assert_eq!(client.exec_sync(id, &nest, super::STEP_MAX).await.unwrap().exit_code, 0);
+    }
+    let count = || {
+        let found = Command::new("find").arg(directory.join("root")).args(["-name", "nested", "-prune"]).output();
+        found.unwrap().stdout.lines().count()
+    };
+    client.stop_pod_sandbox(&sandbox).await.unwrap();
+    assert_eq!(count(), 4);
+    assert_eq!((client.remove_container(&ids[0]).await.is_ok(), count()), (true, 2));
+    assert_eq!((client.remove_pod_sandbox(&sandbox).await.is_ok(), count()), (true, 0));
 }
 
 pub(super) async fn an_invalid_stop_signal_does_not_keep_a_container_running(client: &Client, pod: &SandboxConfig) {
