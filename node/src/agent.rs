@@ -7,6 +7,7 @@ mod addresses;
 mod decoded;
 mod managers;
 mod orphans;
+mod removals;
 mod statics;
 
 use crate::container_setup::ContainerSetup;
@@ -37,6 +38,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client};
 use node_cri::{Change, Runtime};
 use orphans::Orphans;
+use removals::Removals;
 use statics::Statics;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -251,6 +253,7 @@ struct Pods {
     undecoded: BTreeSet<String>,
     /// `None` for simulated nodes, whose pods end with the agent.
     orphans: Option<Orphans>,
+    removals: Removals,
     statics: Statics,
 }
 
@@ -260,6 +263,8 @@ struct Handle {
     /// Cancelled when the pod is gone from the API server: the worker then removes its containers and folders. If the
     /// handle is only dropped, because the agent stops, they stay.
     removed: CancellationToken,
+    /// Cancelled when the worker has ended.
+    ended: CancellationToken,
 }
 
 impl Pods {
@@ -271,7 +276,8 @@ impl Pods {
             spawn(&supervisor, MIRRORS, move || mirror::run(client.clone(), views.clone()));
         }
         let (workers, running, undecoded) = (BTreeMap::new(), Locks::default(), BTreeSet::new());
-        Self { shared, node, statics, supervisor, workers, running, listed: Vec::new(), undecoded, orphans }
+        let removals = Removals::default();
+        Self { shared, node, statics, removals, supervisor, workers, running, listed: Vec::new(), undecoded, orphans }
     }
 
     /// The watch is renewed after each `timeout`.
@@ -359,6 +365,7 @@ impl Pods {
     fn forget(&mut self, is_gone: impl Fn(&str, &Handle) -> bool) {
         for (uid, handle) in self.workers.extract_if(.., |uid, handle| is_gone(uid, handle)) {
             handle.removed.cancel();
+            self.removals.add(&handle.pod.borrow(), handle.ended);
             self.shared.roster.remove(&uid);
         }
     }
@@ -379,25 +386,32 @@ impl Pods {
                 if rejection.is_none() || is_static(&pod) {
                     self.shared.roster.add(Arc::clone(&pod), Arc::clone(&wake));
                 }
-                let (sender, receiver) = watch::channel(pod);
-                let removed = CancellationToken::new();
-                let handle = Handle { pod: sender, wake: Arc::clone(&wake), removed: removed.clone() };
-                let turn = self.worker_turn(&key);
+                let handle = self.start_worker(pod, rejection, wake);
                 self.workers.insert(key, handle);
-                let (shared, token) = (Arc::clone(&self.shared), self.supervisor.token().clone());
-                self.supervisor.spawn(WORKER, async move {
-                    let make = || {
-                        let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
-                        Worker::new(shared, receiver.clone(), rejection.clone(), wake, removed.clone())
-                            .run(token.clone())
-                    };
-                    if let Some(_lock) = token.run_until_cancelled(turn).await {
-                        keep_running(WORKER, &token, make).await;
-                    }
-                    Ok::<(), Infallible>(())
-                });
             }
         }
+    }
+
+    fn start_worker(&self, pod: Arc<Pod>, rejection: Option<Rejection>, wake: Arc<Notify>) -> Handle {
+        let (sender, receiver) = watch::channel(Arc::clone(&pod));
+        let (removed, ended) = (CancellationToken::new(), CancellationToken::new());
+        let handle = Handle { pod: sender, wake: Arc::clone(&wake), removed: removed.clone(), ended: ended.clone() };
+        let (turn, removals) = (self.worker_turn(uid(&pod)), self.removals.clone());
+        let (shared, token) = (Arc::clone(&self.shared), self.supervisor.token().clone());
+        self.supervisor.spawn(WORKER, async move {
+            let _ended = ended.drop_guard();
+            let make = || {
+                let (shared, wake) = (Arc::clone(&shared), Arc::clone(&wake));
+                Worker::new(shared, receiver.clone(), rejection.clone(), wake, removed.clone()).run(token.clone())
+            };
+            if let Some(_lock) = token.run_until_cancelled(turn).await
+                && token.run_until_cancelled(removals.wait(&shared, pod, &removed)).await == Some(true)
+            {
+                keep_running(WORKER, &token, make).await;
+            }
+            Ok::<(), Infallible>(())
+        });
+        handle
     }
 
     /// Waits until nothing removes the containers and folders of this UID, and returns the lock for its new worker. The restore of a

@@ -1,12 +1,14 @@
 //! Converts a pod's spec to the configuration of its sandbox and containers. Pure.
 
 use super::observed::long_running;
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, VolumeMount};
 use node_cri::{
     ContainerConfig, HostNamespaces, LABEL_CONTAINER_NAME, LABEL_POD_NAME, LABEL_POD_NAMESPACE, LABEL_POD_UID,
     PortMapping, SandboxConfig,
 };
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// Annotation with the image that the pod's spec named when the container was created. If the spec names another image
 /// now, the container is replaced; no other change of a pod requires that. The image in the container's status cannot be
@@ -22,6 +24,9 @@ const ANNOTATIONS_BYTES_MAX: usize = 32 << 10;
 const ANNOTATION_FRAME_BYTES: usize = 9;
 /// Limits that CNI plugins enforce. They are selected first, so that a pod cannot displace them with other annotations.
 const BANDWIDTH_ANNOTATIONS: [&str; 2] = ["kubernetes.io/egress-bandwidth", "kubernetes.io/ingress-bandwidth"];
+/// Bits per second that containerd accepts in these annotations.
+const BANDWIDTHS: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
+const BANDWIDTH_TEXT_BYTES_MAX: usize = 32;
 /// Longest host name. Longer ones are truncated, without a dot or dash at the end, as by the kubelet.
 const HOSTNAME_BYTES_MAX: usize = 63;
 
@@ -58,6 +63,21 @@ pub fn sandbox(pod: &Pod, attempt: u32, log_directory: String) -> SandboxConfig 
         uid,
         ..SandboxConfig::default()
     }
+}
+
+/// Checks the bandwidth limits of a new sandbox. With an invalid one, containerd keeps a sandbox that it can neither stop nor remove.
+/// With a large exponent, it computes the whole power of ten.
+pub(super) fn check_bandwidths(sandbox: &SandboxConfig) -> Result<(), String> {
+    let is_valid = |text: &str| {
+        text.len() <= BANDWIDTH_TEXT_BYTES_MAX
+            && text.parse::<Quantity>().is_ok_and(|rate| BANDWIDTHS.contains(&rate.value()))
+    };
+    for key in BANDWIDTH_ANNOTATIONS {
+        if !sandbox.host.network && sandbox.annotations.get(key).is_some_and(|text| !is_valid(text)) {
+            return Err(format!("the annotation {key} must be a quantity from 1k to 1P"));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn has_strict_groups(pod: &Pod) -> bool {

@@ -101,6 +101,8 @@ pub struct Worker {
     is_cgroup_uncertain: bool,
     /// `None` on simulated nodes.
     last_resize: Option<LastResize>,
+    /// True if a real node had admitted the pod before this worker began.
+    may_be_restored: bool,
 }
 
 impl Worker {
@@ -119,6 +121,7 @@ impl Worker {
             ..status::Context::default()
         };
         let last_resize = shared.options.real.as_ref().map(|real| LastResize::load(&real.root, &pod.borrow()));
+        let may_be_restored = shared.setup.is_some() && stored::statuses(&pod.borrow()).next().is_some();
         let probes = Probes::new(shared.options.node_ip.to_string());
         Self {
             shared,
@@ -147,6 +150,7 @@ impl Worker {
             cgroup_size: None,
             is_cgroup_uncertain: false,
             last_resize,
+            may_be_restored,
         }
     }
 
@@ -421,7 +425,9 @@ impl Worker {
             Action::StopPod => self.stop_pod(pod, observed, grace_of_failure).await,
             Action::Remove(id) => {
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
-                    self.remove_container(pod, one).await?;
+                    // Millions of files take long, which must not delay the stop of the other containers.
+                    let removal = self.remove_container(pod, one);
+                    if self.is_ending(pod) { removal.await? } else { self.unless_ending(removal).await?? }
                 }
                 self.stopping.remove(id);
                 self.unfinished_hooks.remove(id);

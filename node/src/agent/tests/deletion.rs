@@ -143,3 +143,43 @@ async fn a_pre_stop_hook_is_repeated_only_if_it_failed_together_with_the_stop() 
         assert_eq!(runtime.was_called("exec_sync"), has_hook_failed);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_sandbox_is_created_with_a_bandwidth_that_prevents_its_removal() {
+    let invalid = ["", "1", "999", "2P", "-1M", " 1M", "10Mbps", "1e-2000000000"].map(|text| (text, false));
+    for (text, is_valid) in invalid.into_iter().chain(["1k", "1.5M", "10Gi", "1e6", "1P"].map(|text| (text, true))) {
+        for direction in ["ingress", "egress"] {
+            let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+            pod["metadata"]["annotations"][format!("kubernetes.io/{direction}-bandwidth")] = json!(text);
+            let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+            let _node = start_real_node(&api, &runtime).await;
+            let has_failed = || api.writes().iter().any(|write| write.body["reason"] == "FailedCreatePodSandBox");
+            until(|| has_failed() || runtime.was_called("run_pod_sandbox")).await;
+            assert_eq!(runtime.was_called("run_pod_sandbox"), is_valid, "{direction} {text:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_pods_wait_while_their_namespace_has_many_unfinished_removals() {
+    let (runtime, api) = (FaultyRuntime::new(), FakeApi::new([("nodes", node())]));
+    let sandboxes = |uid| runtime.inner.list_pod_sandboxes(uid).now_or_never().unwrap().unwrap().len();
+    runtime.inject("stop_pod_sandbox", Fault::KeepsFailing);
+    let _node = start_real_node(&api, &runtime).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    for pod in (0..80).map(|number| pod(&format!("p{number}"))) {
+        api.change("pods", pod.clone());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        api.remove("pods", pod);
+    }
+    assert_eq!(sandboxes(None), 64);
+
+    let [waiting, mut foreign, mut critical] = ["waiting", "foreign", "critical"].map(pod);
+    foreign["metadata"]["namespace"] = json!("b");
+    critical["spec"]["priority"] = json!(2_000_000_000);
+    [waiting, foreign, critical].into_iter().for_each(|pod| api.change("pods", pod));
+    until(|| sandboxes(Some("foreign")) + sandboxes(Some("critical")) == 2).await;
+    assert_eq!(sandboxes(Some("waiting")), 0);
+    runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::ZERO));
+    until(|| sandboxes(Some("waiting")) == 1).await;
+}

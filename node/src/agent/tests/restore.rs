@@ -82,3 +82,24 @@ async fn a_new_agent_reverts_a_resize_that_is_newer_than_the_backup() {
         second.wait(Duration::from_secs(600)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_pod_waits_until_its_successor_has_stopped() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("db-0"));
+    pod["status"]["containerStatuses"] = json!([{"name": "c"}]);
+    let newer = SandboxConfig { name: "db-0".into(), namespace: "a".into(), uid: "newer".into(), ..Default::default() };
+    runtime.inner.run_pod_sandbox(&newer).await.unwrap();
+    runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::from_secs(30)));
+    let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+    until(|| runtime.was_called("run_pod_sandbox")).await;
+    assert!(runtime.inner.list_pod_sandboxes(Some("newer")).await.unwrap().iter().all(|one| !one.ready));
+}
+
+#[tokio::test(start_paused = true)]
+async fn containers_that_are_newer_than_the_backup_get_a_grace_period() {
+    let runtime = FaultyRuntime::new();
+    run_containers(&runtime, "newer", &["c"], "web").await;
+    let _node = start_real_node(&FakeApi::new([("nodes", node())]), &runtime).await;
+    until(|| runtime.was_called("stop_pod_sandbox")).await;
+    assert!(runtime.was_called("stop_container"));
+}

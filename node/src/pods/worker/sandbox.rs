@@ -9,7 +9,7 @@ use crate::pods::resources::Size;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
-use node_cri::SandboxConfig;
+use node_cri::{ErrorKind, SandboxConfig, SandboxStatus};
 use std::sync::Arc;
 
 impl Worker {
@@ -44,6 +44,10 @@ impl Worker {
 
     async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
         let mut sandbox = self.sandbox_config(pod, attempt).await?;
+        config::check_bandwidths(&sandbox).map_err(Failure::Sandbox)?;
+        if attempt == 0 && self.may_be_restored {
+            self.require_stopped_successors(pod).await?;
+        }
         if let Some(name) =
             pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref()).filter(|name| !name.is_empty())
         {
@@ -57,6 +61,26 @@ impl Worker {
         self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
         self.shared.runtime.run_pod_sandbox(&sandbox).await?;
         Ok(())
+    }
+
+    /// Fails while a deleted pod still runs that may use the identity or the volumes of this one. The restore of a backup removes newer
+    /// pods and brings their predecessors back at the same time.
+    async fn require_stopped_successors(&self, pod: &Pod) -> Result<(), Failure> {
+        let sandboxes = match self.shared.runtime.list_pod_sandboxes(None).await {
+            Err(error) if error.kind == ErrorKind::TooLarge => return Ok(()),
+            listed => listed?,
+        };
+        let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
+        let has_claims = volumes.any(|volume| volume.persistent_volume_claim.is_some());
+        let may_conflict = |other: &&SandboxStatus| {
+            pod.metadata.namespace.as_ref() == Some(&other.namespace)
+                && (has_claims || pod.metadata.name.as_ref() == Some(&other.name))
+        };
+        match sandboxes.iter().filter(may_conflict).find(|one| one.ready && self.shared.roster.get(&one.uid).is_none())
+        {
+            Some(other) => Err(Failure::Sandbox(format!("the deleted pod {} is still running", other.name))),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {

@@ -5,6 +5,7 @@ use crate::container_setup::{ContainerSetup, storage};
 use crate::events::Recorder;
 use crate::node::state::State;
 use crate::options::Options;
+use crate::pods::observed::Observed;
 use crate::pods::roster::Roster;
 use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
@@ -12,7 +13,11 @@ use kube::Client;
 use node_cri::Runtime;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// Grace period of containers whose pod was deleted from the API server by force, as in the kubelet.
+const GRACE_FORCED: Duration = Duration::from_secs(1);
 
 /// State that all workers of an agent share.
 pub struct Shared {
@@ -31,6 +36,15 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Stops the containers of a pod that is gone from the API server. Returns the pod's state before that.
+    pub(crate) async fn stop_deleted_containers(&self, uid: &str) -> node_cri::Result<Observed> {
+        let runtime = self.runtime.as_ref();
+        let observed = Observed::read(runtime, uid).await?;
+        let stops = observed.running().map(|one| runtime.stop_container(&one.id, GRACE_FORCED));
+        futures::future::try_join_all(stops).await?;
+        Ok(observed)
+    }
+
     /// Reports to the firewall that all sandboxes of a pod are stopped.
     pub(crate) fn release_addresses(&self, uid: &str) {
         let Some(real) = &self.options.real else { return };

@@ -22,8 +22,6 @@ use tokio_util::sync::CancellationToken;
 const GRACE_MIN: Duration = Duration::from_secs(2);
 /// Longest wait between two attempts to remove what a deleted pod left in the runtime.
 const CLEAN_UP_RETRY_MAX: Duration = Duration::from_secs(60);
-/// Grace period of containers whose pod was deleted from the API server by force, as in the kubelet.
-const GRACE_FORCED: Duration = Duration::from_secs(1);
 
 struct FailedStop {
     error: Error,
@@ -264,9 +262,7 @@ impl Worker {
 /// Stops and removes all containers and sandboxes of a pod, and releases its resources.
 async fn remove_from_runtime(shared: &Shared, uid: &str) -> Result<(), Failure> {
     let runtime = shared.runtime.as_ref();
-    let observed = Observed::read(runtime, uid).await?;
-    let stops = observed.running().map(|one| runtime.stop_container(&one.id, GRACE_FORCED));
-    futures::future::try_join_all(stops).await?;
+    let observed = shared.stop_deleted_containers(uid).await?;
     for sandbox in &observed.sandboxes {
         runtime.stop_pod_sandbox(&sandbox.id).await?;
     }
