@@ -413,4 +413,14 @@ mod tests {
             assert_eq!(next_poll(), Ok(Some(())));
         });
     }
+
+    #[test]
+    fn an_empty_uid_is_rejected() {
+        for (uid, is_valid) in [("u", true), ("", false)] {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), uid);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(ClientSubject::from_der(certificate.der()).is_ok(), is_valid);
+        }
+    }
 }

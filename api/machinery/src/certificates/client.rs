@@ -20,6 +20,7 @@ impl ClientSubject {
     ///
     /// # Errors
     /// The certificate or one of these attributes cannot be decoded. A group is never skipped, because policies can deny by group.
+    /// As in kube-apiserver, an empty or repeated uid is an error too.
     pub fn from_der(der: &[u8]) -> Result<Option<Self>, String> {
         let (_, certificate) = parse_x509_certificate(der).map_err(|error| error.to_string())?;
         let subject = certificate.subject();
@@ -27,7 +28,11 @@ impl ClientSubject {
         let name = subject.iter_common_name().last().map(text).transpose()?;
         let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(None) };
         let groups = subject.iter_organization().map(text).collect::<Result<_, _>>()?;
-        let uid = subject.iter_attributes().find(|attribute| attribute.attr_type().to_id_string() == UID_ATTRIBUTE);
-        Ok(Some(Self { name, groups, uid: uid.map(text).transpose()? }))
+        let mut uids = subject.iter_attributes().filter(|one| one.attr_type().to_id_string() == UID_ATTRIBUTE);
+        let uid = uids.next().map(text).transpose()?;
+        if uid.as_deref() == Some("") || uids.next().is_some() {
+            return Err("the subject has an empty or a repeated uid".to_owned());
+        }
+        Ok(Some(Self { name, groups, uid }))
     }
 }
