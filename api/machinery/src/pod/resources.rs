@@ -118,6 +118,8 @@ fn current(wanted: Amounts, status: &Value, key: &str, is_infeasible: bool) -> A
     if key == "requests" {
         raise(&mut amounts, &read(status, &["allocatedResources"]));
     }
+    // The status is not validated. A negative amount would cancel the usage of other pods.
+    amounts.retain(|_, amount| !amount.is_negative());
     amounts
 }
 
@@ -224,5 +226,14 @@ mod tests {
             assert_eq!(text(&resources(&pod, key, Basis::Charged)), "cpu=8");
             assert_eq!(text(&resources(&pod, key, Basis::Spec)), "cpu=2");
         }
+    }
+
+    #[test]
+    fn negative_amounts_in_a_status_are_not_charged() {
+        let forged = json!({"name": "c1", "resources": {"requests": {"memory": "-1G"}, "limits": {"memory": "-1G"}}});
+        assert_charged(
+            &json!({"spec": {"containers": [container("1")]}, "status": {"containerStatuses": [forged]}}),
+            "cpu=1",
+        );
     }
 }
