@@ -43,6 +43,7 @@ impl Node {
         let keeps = keeps || self.keeps_unknown_fields;
         match value {
             Value::Object(fields) => {
+                let is_root = self.is_resource && matches!(at, At::Root);
                 let mut removed = Vec::new();
                 for (name, value) in fields.iter_mut() {
                     let here = At::Field(at, name);
@@ -61,7 +62,7 @@ impl Node {
                             }
                         }
                         Some(node) => node.prune_at(&here, value, false, reader, unknown)?,
-                        None if keeps => convert_whole_floats(value),
+                        None if keeps && !(is_root && shadows_type(name)) => convert_whole_floats(value),
                         None => {
                             if unknown.len() < PROBLEMS_MAX {
                                 unknown.push(format!("unknown field \"{}\"", here.dotted()));
@@ -185,6 +186,18 @@ fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) 
 pub(super) fn conform_metadata(metadata: &mut Value) -> Result<Vec<String>, String> {
     let schema = Schema::built_in();
     schema.named(OBJECT_META).expect("ObjectMeta is built in").conform(schema, metadata)
+}
+
+/// True if Go's decoder, which ignores case, takes this field for `kind` or `apiVersion`. A watch of client-go would then fail or
+/// drop the event.
+fn shadows_type(name: &str) -> bool {
+    let fold = |character: char| match character {
+        // The Kelvin sign and the long s.
+        '\u{212a}' => 'k',
+        '\u{17f}' => 's',
+        other => other.to_ascii_lowercase(),
+    };
+    ["kind", "apiversion"].iter().any(|field| name.chars().map(fold).eq(field.chars()))
 }
 
 #[cfg(test)]

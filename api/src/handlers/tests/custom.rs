@@ -509,3 +509,16 @@ async fn objects_are_kept_if_a_restore_has_undone_the_deletion_of_their_definiti
     controller::sync(registry).await;
     server.get(HAT).await.expect(200);
 }
+
+#[tokio::test]
+async fn no_unknown_field_replaces_the_kind_for_go_clients() {
+    let (server, mut open) = (Server::start().await, definition("example.com", "hats"));
+    open["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["x-kubernetes-preserve-unknown-fields"] = true.into();
+    server.define(&open).await;
+    server.post(HATS, &hat("a", json!({}))).await.expect(201);
+    for name in ["Kind", "apiversion", "\u{212a}ind", "apiVer\u{17f}ion", "other"] {
+        let stored = server.patch(HAT, "merge-patch", &json!({name: 1, "spec": {"open": {name: 1}}})).await.expect(200);
+        assert_eq!(stored.get(name).is_some(), name == "other", "{name}");
+        assert_eq!(stored["spec"]["open"][name], 1);
+    }
+}
