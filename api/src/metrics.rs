@@ -176,8 +176,10 @@ fn scope_label(info: &RequestInfo) -> &'static str {
 pub fn request(info: &RequestInfo, labels: Labels<'_>, code: u16, duration: Option<Duration>) {
     let (verb, scope) = (verb_label(info.verb()), scope_label(info));
     let Labels { group, version, resource, subresource } = labels;
+    // A proxied pod can respond with any code. Unknown ones are rounded down to limit the number of series.
+    let is_known = ::http::StatusCode::from_u16(code).is_ok_and(|code| code.canonical_reason().is_some());
     let mut digits = itoa::Buffer::new();
-    let code = digits.format(code);
+    let code = digits.format(if is_known { code } else { code / 100 * 100 });
     let all = [verb, "", group, version, resource, subresource, scope, "apiserver", code];
     metrics().requests.with_label_values(&all).inc();
     if let Some(duration) = duration
@@ -296,4 +298,18 @@ pub fn audit_rejected() {
 /// Counts an authorization decision.
 pub fn authorization(allowed: bool) {
     if allowed { metrics().allowed.inc() } else { metrics().denied.inc() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxied_pod_cannot_create_a_series_for_each_code() {
+        let info = RequestInfo::from_parts(&::http::Method::GET, "/api/v1/namespaces/a/pods/p/proxy/", "").unwrap();
+        (200..1000).for_each(|code| request(&info, Labels { resource: "codes", ..Labels::default() }, code, None));
+        let all = metrics().requests.collect();
+        let labels = all[0].get_metric().iter().flat_map(|series| series.get_label());
+        assert!((50..100).contains(&labels.filter(|label| label.value() == "codes").count()));
+    }
 }
