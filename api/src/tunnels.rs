@@ -44,6 +44,8 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
 const REPLACEMENT_MAX: Duration = Duration::from_secs(3);
 /// Time in which the target must accept the last bytes of a caller that is gone. The limits per user no longer count the connection.
 const ABANDONED_MAX: Duration = Duration::from_secs(30);
+/// Age at which a spare connection is replaced. Credentials are checked only when it is opened, and can expire.
+const SPARE_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// A longer line ends the connection.
 const LINE_BYTES_MAX: usize = 256;
@@ -127,12 +129,17 @@ impl Agent {
     async fn serve(self: Arc<Self>, tunnel: Io, usage: Arc<Usage>) -> io::Result<()> {
         // Input would otherwise count as an incomplete request of the machine, and the memory limit would close the tunnels of all users.
         let mut tunnel: Io = Box::new(InspectReader::new(tunnel, move |input| usage.consumed(input.len())));
-        let spare = Arc::clone(&self.spares);
+        let (spare, expires_at) = (Arc::clone(&self.spares), Instant::now() + SPARE_AGE_MAX);
         let (target, mut caller, turn) = loop {
             tokio::select! {
                 biased;
                 // The agent sends nothing by itself, so this is the end of the connection.
                 _ = tunnel.read_u8() => return Ok(()),
+                () = tokio::time::sleep_until(expires_at) => {
+                    // Send a dummy target, so that the agent reconnects at once instead of backing off.
+                    *self.used_at.lock() = Some(Instant::now());
+                    return write_line(&mut tunnel, KUBELET).await;
+                }
                 Some(order) = async { self.waiting.lock().await.recv().await } => if !order.1.is_closed() { break order },
                 () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {
                     write_line(&mut tunnel, "").await?;
@@ -313,5 +320,19 @@ mod tests {
         let called = timeout(Duration::from_secs(1), tunnels.dial("user", "a", KUBELET.to_owned()));
         let (served, called) = tokio::join!(timeout(Duration::from_secs(2), served), called);
         assert!(called.is_err() && served.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unused_connection_is_replaced_so_that_its_certificate_is_checked_again() {
+        let (tunnels, (server, agent)) = (Tunnels::default(), tokio::io::duplex(1024));
+        let (served, mut agent) =
+            (tunnels.register("a").serve(Box::new(server), Arc::default()), Box::new(agent) as Io);
+        let responded = async {
+            while read_line(&mut agent).await.unwrap() != KUBELET {
+                write_line(&mut agent, "").await.unwrap();
+            }
+        };
+        timeout(Duration::from_secs(7200), async { tokio::join!(served, responded) }).await.unwrap().0.unwrap();
+        assert!(tunnels.register("a").is_present(), "dials wait for the next connection");
     }
 }
