@@ -158,9 +158,6 @@ impl Registry {
         self.update(kind, cx, name, Part::Exact, |old| {
             let mut new = old.clone();
             let finalizers = value::get(wanted, &["spec", "finalizers"]).cloned().unwrap_or_else(|| json!([]));
-            if value::items_at(&new, &["spec", "finalizers"]).is_empty() && finalizers == json!([]) {
-                return Ok(new);
-            }
             // The metadata is that of the client, as in any update.
             if let Some(metadata) = value::get(wanted, &["metadata"]) {
                 value::set(&mut new, &["metadata"], metadata.clone());

@@ -311,3 +311,14 @@ async fn the_ports_of_a_port_forward_are_limited() {
     let (code, _, message) = server.get(&format!("{path}&ports=80")).await.rejection();
     assert_eq!((code, message.as_str()), (400, "at most 128 ports can be forwarded"));
 }
+
+#[tokio::test]
+async fn finalize_without_finalizers_stores_the_metadata() {
+    let (server, path) = (Server::start().await, "/api/v1/namespaces/n/finalize");
+    let mut namespace = server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    namespace["spec"] = json!({});
+    namespace = server.put(path, &namespace).await.expect(200);
+    assert_eq!(server.put(path, &namespace).await.expect(200), namespace);
+    namespace["metadata"]["labels"]["a"] = json!("b");
+    assert_eq!(server.put(path, &namespace).await.expect(200)["metadata"]["labels"]["a"], "b");
+}
