@@ -7,6 +7,7 @@ use super::volumes::Place;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::meta;
+use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::value::{items_at, str_at};
 use api_storage::{MembersVersion, Resource, ResourceStore, Storage, StorageError, Stored};
 use parking_lot::Mutex;
@@ -228,7 +229,8 @@ impl Pods {
 
     /// `None` for a node without pods: clients can send names of nodes that do not exist, which must not fill the cache.
     fn find_or_add(&self, name: &str) -> Option<Arc<Node>> {
-        if self.count(name) == 0 {
+        // The node name in a Binding is not validated.
+        if name.len() > SUBDOMAIN_BYTES_MAX || self.count(name) == 0 {
             return None;
         }
         let mut nodes = self.nodes.lock();
@@ -321,5 +323,12 @@ mod tests {
         assert_eq!(collected[0].strong_count(), 0, "on a node with another pod");
         assert_eq!(collected[1].strong_count(), 0, "on a node without pods");
         assert!(pods.refer_to("n0", Kind::Secret, "a", "s"));
+    }
+
+    #[tokio::test]
+    async fn a_name_that_no_node_can_have_is_not_kept() {
+        let pods = Pods::new(&Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test")));
+        add(&pods, "p", &"n".repeat(60_000), "s").await;
+        assert!(pods.nodes.lock().is_empty());
     }
 }
