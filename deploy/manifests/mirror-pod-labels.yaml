@@ -1,6 +1,6 @@
-# Keeps a compromised node from becoming an endpoint of any Service, such as that of a webhook.
+# Keeps a compromised node from becoming an endpoint of any Service, such as that of a webhook, and from keeping pods off other nodes.
 #
-# A node can create mirror pods in every namespace. This policy rejects new ones with other labels than zone and region.
+# A node can create mirror pods in every namespace. This policy rejects new ones with affinity, or with other labels than zone and region.
 # It does not affect existing mirror pods, or protect a Service that selects only by these two labels.
 # A static pod with labels then gets no mirror pod, and NetworkPolicies cannot select it. Add the nodes that need such pods to `trusted`.
 apiVersion: admissionregistration.k8s.io/v1
@@ -23,6 +23,9 @@ spec:
         object.spec.nodeName in variables.trusted ||
           object.metadata.?labels.orValue({}).all(key, key in ['topology.kubernetes.io/zone', 'topology.kubernetes.io/region'])
       message: mirror pods of this node must not have labels
+      reason: Forbidden
+    - expression: object.spec.nodeName in variables.trusted || !has(object.spec.affinity)
+      message: mirror pods of this node must not have affinity
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -572,7 +572,7 @@ async fn the_example_rejects_new_images_from_other_repositories() {
 }
 
 #[tokio::test]
-async fn the_example_rejects_mirror_pods_with_labels() {
+async fn the_example_rejects_mirror_pods_with_labels_or_affinity() {
     let mut server = Server::start().await;
     apply_example(&server, include_str!("../../../../deploy/manifests/mirror-pod-labels.yaml")).await;
     let labelled = |mut pod: Value| {
@@ -590,5 +590,8 @@ async fn the_example_rejects_mirror_pods_with_labels() {
     server.user = Arc::new(UserInfo::new("system:node:n", ["system:nodes"]));
     let (code, _, message) = server.post(PODS, &labelled(mirror.clone())).await.rejection();
     assert!(code == 403 && message.ends_with("must not have labels"), "{code}: {message}");
+    let (mut repelling, terms) = (mirror.clone(), json!([{"topologyKey": "kubernetes.io/os", "labelSelector": {}}]));
+    repelling["spec"]["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] = terms;
+    server.post(PODS, &repelling).await.expect(403);
     server.post(PODS, &mirror).await.expect(201);
 }
