@@ -2,8 +2,13 @@
 
 use kube::core::Status;
 
-/// Messages of etcd and gRPC. The API server returns them with the code 500, like timeouts of the store.
-const SIZE_MESSAGES: [&str; 2] = ["request is too large", "message larger than max"];
+const SIZE_MESSAGES: [&str; 3] = [
+    // From etcd and gRPC. The API server returns them with the code 500, like timeouts of the store.
+    "request is too large",
+    "message larger than max",
+    // From `api/src/registry/typed_size.rs`, with the code 422.
+    "has too many list items",
+];
 
 /// True if a write has failed because the object would be too large.
 pub fn is_too_large(status: &Status) -> bool {
@@ -15,5 +20,17 @@ pub fn ignore_too_large(written: Result<(), kube::Error>) -> Result<(), kube::Er
     match written {
         Err(kube::Error::Api(status)) if is_too_large(&status) => Ok(()),
         written => written,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_with_too_many_list_items_is_too_large() {
+        let message =
+            r#"Pod "p" is invalid: status: Forbidden: has too many list items, such as volumes or containers"#;
+        assert!(is_too_large(&Status { code: 422, message: message.to_owned(), ..Status::default() }));
     }
 }

@@ -14,6 +14,7 @@ mod token;
 use super::Operation;
 use crate::auth::authz::node::LEASE_NAMESPACE;
 use crate::registry::{Cx, Kind, Registry};
+use api_machinery::codec::memory_bytes;
 use api_machinery::gotext::quote;
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
@@ -33,6 +34,10 @@ const CERTIFICATES: GroupResource<'static> =
 const POD_CERTIFICATES: GroupResource<'static> =
     GroupResource { group: "certificates.k8s.io", resource: "podcertificaterequests" };
 const SLICES: GroupResource<'static> = GroupResource { group: "resource.k8s.io", resource: "resourceslices" };
+
+/// Memory to which a node can grow its decoded Node or a claim: about 7,000 images. It is far below the limits for all clients, which
+/// would otherwise reject the taints and conditions that others add.
+const DECODED_MIB_MAX: usize = 8;
 
 const ONLY_CLAIM_STATUS: &str = "may only update PVC status";
 const FOREIGN_CSI_NODE: &str = "can only access CSINode with the same name as the requesting node";
@@ -62,7 +67,7 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object
         PODS => mirror_pod::check(registry, kind, node, object).await,
         LEASES => check_lease(node, cx.namespace, name).or_else(forbid),
         NODES if name != node => forbid(foreign_node(node, name)),
-        NODES => check_new_node(node, object).or_else(forbid),
+        NODES => check_new_node(node, object).and_then(|()| check_size(object, &Value::Null)).or_else(forbid),
         CSI_NODES if name != node => forbid(FOREIGN_CSI_NODE.to_owned()),
         CERTIFICATES => certificate::check(node, object).or_else(forbid),
         POD_CERTIFICATES => pod_certificate::check(registry, kind, cx, node, object).await,
@@ -96,11 +101,19 @@ pub(super) fn update(kind: &Kind, cx: &Cx<'_>, new: &Value, old: &Value) -> Resu
     let Some(node) = node_of(kind.resource(), cx, name)? else { return Ok(()) };
     let checked = match kind.resource() {
         PODS => check_pod_status(node, new, old),
-        NODES => check_node_change(node, new, old),
-        CLAIMS => claim::check(node, cx.subresource, new, old),
+        NODES => check_node_change(node, new, old).and_then(|()| check_size(new, old)),
+        CLAIMS => check_size(new, old).and_then(|()| claim::check(node, cx.subresource, new, old)),
         _ => Ok(()),
     };
     checked.map_err(|reason| Status::forbidden(kind.resource(), name, reason))
+}
+
+fn check_size(new: &Value, old: &Value) -> Result<(), String> {
+    let bytes = memory_bytes(new);
+    if bytes <= DECODED_MIB_MAX << 20 || bytes <= memory_bytes(old) {
+        return Ok(());
+    }
+    Err(format!("a node may not grow an object to more than {DECODED_MIB_MAX} MiB of memory"))
 }
 
 fn foreign_node(node: &str, name: &str) -> String {

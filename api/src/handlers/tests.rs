@@ -13,6 +13,7 @@ mod deadlines;
 mod deletes;
 mod empty_structs;
 mod events;
+mod hostile_nodes;
 mod kinds;
 mod large_roles;
 mod limits;

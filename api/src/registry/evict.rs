@@ -140,7 +140,7 @@ impl Pod {
         let pod = stored.decode().map_err(|error| kind.status(&error, stored.name()))?;
         admission::touch(kind, cx, Operation::Delete, &pod)?;
         let conditions = value::items_at(&pod, &["status", "conditions"]);
-        let is_ready = conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+        let is_ready = conditions.iter().find(|one| one["type"] == "Ready").is_some_and(|one| one["status"] == "True");
         let state = match value::str_or_empty(&pod, &["status", "phase"]) {
             "Succeeded" | "Failed" => State::Over,
             _ if stored.is_deleting() => State::Over,

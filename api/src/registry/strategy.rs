@@ -23,6 +23,9 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use serde_json::Value;
 
+/// Size to which a node can grow an object. The rest of the store's limit is for taints, conditions and the deletion.
+const NODE_WRITE_BYTES_MAX: usize = 1024 * 1024;
+
 /// Every verb of an ordinary kind, in the order discovery lists them.
 pub const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 /// Every verb of a kind whose collection cannot be deleted (Namespace).
@@ -334,8 +337,8 @@ pub trait Strategy: Send + Sync {
 
     /// The encoded size to which a create or update may grow an object. Above it, the write fails as if the store had rejected it.
     /// Bindings, evictions and deletions are exempt.
-    fn encoded_bytes_max(&self, _cx: &Cx<'_>) -> usize {
-        usize::MAX
+    fn encoded_bytes_max(&self, cx: &Cx<'_>) -> usize {
+        if cx.user.node_name().is_some() { NODE_WRITE_BYTES_MAX } else { usize::MAX }
     }
 
     /// Messages for Warning headers. `old` is `None` for a create.

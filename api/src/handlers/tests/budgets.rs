@@ -179,3 +179,12 @@ async fn others_can_use_the_slow_lane_between_the_large_budgets_of_an_eviction()
     drop(slots.split(1));
     assert_eq!(work.collect::<Vec<_>>().await, ["other", "busy"]);
 }
+
+#[tokio::test]
+async fn only_the_first_ready_condition_counts_for_an_eviction() {
+    let server = start(&["p"], 0).await;
+    let conditions = ["False", "True"].map(|status| json!({"type": "Ready", "status": status}));
+    let status = json!({"status": {"conditions": conditions}});
+    server.patch(&format!("{PODS}/p/status"), "merge-patch", &status).await.expect(200);
+    server.post(&format!("{PODS}/p/eviction"), &eviction("p", json!({}))).await.expect(201);
+}

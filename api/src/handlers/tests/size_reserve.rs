@@ -9,7 +9,7 @@ const POD: &str = "/api/v1/namespaces/default/pods/p";
 const MERGE: &str = "merge-patch";
 
 /// Finds the longest padding that `write` accepts. Its last successful call has this padding.
-async fn longest_padding(mut write: impl AsyncFnMut(String) -> bool) -> String {
+pub(super) async fn longest_padding(mut write: impl AsyncFnMut(String) -> bool) -> String {
     let mut length = 0;
     for bit in (0..=20).rev() {
         if write("x".repeat(length + (1 << bit))).await {

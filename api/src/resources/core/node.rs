@@ -78,6 +78,10 @@ impl Strategy for Node {
         if let Some(info) = child(status, "nodeInfo") {
             NODE_INFO.iter().for_each(|key| default_absent(info, key, ""));
         }
+        // Strategic merge patches fail on a stored item without its merge key.
+        for key in ["addresses", "conditions"] {
+            items_mut(status, key).for_each(|item| default_absent(item, "type", ""));
+        }
         for handler in items_mut(status, "runtimeHandlers") {
             default_absent(handler, "name", "");
         }
@@ -120,13 +124,9 @@ impl Strategy for Node {
         let mut errors = ErrorList::new();
         validate_node_resources(&new["status"], "capacity", &mut errors);
         validate_node_resources(&new["status"], "allocatable", &mut errors);
-        let mut seen = HashSet::new();
-        for (index, address) in list(&new["status"], "addresses").iter().enumerate() {
-            if !seen.insert(address) {
-                let path = Path::of(&["status", "addresses"]).index(index);
-                let shown = [("Type", text(address, "type").into()), ("Address", text(address, "address").into())];
-                errors.push(Error::duplicate(&path, address.clone()).shown_as(&shown));
-            }
+        // A create accepts duplicates. In kube-apiserver, they then block all updates, such as taints.
+        if new["status"]["addresses"] != old["status"]["addresses"] {
+            validate_addresses(&new["status"], &mut errors);
         }
         let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
         if list(old_spec, "podCIDRs") != list(new_spec, "podCIDRs") {
@@ -208,6 +208,17 @@ impl Strategy for Node {
             kernel.into(),
             known("containerRuntimeVersion").into(),
         ]
+    }
+}
+
+fn validate_addresses(status: &Value, errors: &mut ErrorList) {
+    let mut seen = HashSet::new();
+    for (index, address) in list(status, "addresses").iter().enumerate() {
+        if !seen.insert(address) {
+            let path = Path::of(&["status", "addresses"]).index(index);
+            let shown = [("Type", text(address, "type").into()), ("Address", text(address, "address").into())];
+            errors.push(Error::duplicate(&path, address.clone()).shown_as(&shown));
+        }
     }
 }
 

@@ -137,7 +137,7 @@ impl Strategy for Pod {
     }
 
     fn encoded_bytes_max(&self, cx: &Cx<'_>) -> usize {
-        size_reserve::bytes_max(cx.subresource)
+        size_reserve::bytes_max(cx)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {

@@ -192,6 +192,10 @@ fn validate_transitions(
     old: &Value,
     errors: &mut ErrorList,
 ) {
+    // Unlike kube-apiserver, skip an unchanged list. A repeated name can look like a restart, and would block all later updates.
+    if list(new, key) == list(old, key) {
+        return;
+    }
     let active = list(new, key).iter().filter(|container| !has(&container["state"], "terminated"));
     let mut active: HashSet<&str> = active.map(|container| text(container, "name")).collect();
     for (index, stored) in list(old, key).iter().enumerate() {
@@ -385,5 +389,14 @@ mod tests {
         let container = json!({"name": "a".repeat(3 << 20), "allocatedResourcesStatus": resources});
         let old = json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "a"}]}, "status": {}});
         assert!(validate(&json!({"status": {"containerStatuses": [container]}}), &old).is_empty());
+    }
+
+    #[test]
+    fn a_repeated_container_name_does_not_block_later_updates() {
+        let states = [json!({"terminated": {"exitCode": 0}}), json!({"waiting": {}})];
+        let status = json!({"ephemeralContainerStatuses": states.map(|state| json!({"name": "x", "state": state}))});
+        assert_eq!(rejections(status.clone()), [""; 0]);
+        let pod = json!({"spec": {"restartPolicy": "Always"}, "status": status});
+        assert_eq!(messages(validate(&pod, &pod)), [""; 0]);
     }
 }
