@@ -8,7 +8,7 @@ use crate::algorithm::Filtered;
 use crate::config::Connect;
 use crate::framework::{Failure, Plugin, Rejection, SCORE_MAX, Step};
 use crate::plugins::default_preemption::Candidate;
-use crate::pod_info::PodInfo;
+use crate::pod_info::{PodInfo, json_bytes};
 use crate::snapshot::Snapshot;
 use api_client::leader::Fence;
 use api_machinery::codec;
@@ -24,6 +24,8 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The same limit for bindings. Many of them run at the same time, and their responses contain only an error.
 const BIND_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Total JSON of the whole pods that are sent as victims. Candidates whose victims do not fit are dropped.
+const VICTIMS_BYTES_MAX: usize = 4 << 20;
 /// Longer errors and reasons are cut, because they are copied to logs, events and the status of pods.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// The name of all extenders in rejections and errors.
@@ -113,6 +115,9 @@ impl Extender {
             return Ok(());
         }
         let by_uid = self.settings.node_cache_capable;
+        if !by_uid {
+            limit_victims(candidates);
+        }
         let entry = |candidate: &Candidate| {
             let pods =
                 candidate.victims.iter().map(|one| if by_uid { json!({ "UID": one.uid() }) } else { json!(one.pod) });
@@ -204,6 +209,15 @@ impl Plugin for Binder {
             extender.call(&extender.settings.bind_verb, arguments).await.map(drop).map_err(Failure::new)
         }))
     }
+}
+
+fn limit_victims(candidates: &mut Vec<Candidate>) {
+    let mut left = VICTIMS_BYTES_MAX;
+    candidates.retain(|candidate| {
+        let after = candidate.victims.iter().try_fold(left, |left, one| left.checked_sub(json_bytes(&one.pod)));
+        left = after.unwrap_or(left);
+        after.is_some()
+    });
 }
 
 /// Finds a field in any case, as Go's decoder does. Extenders use several spellings.

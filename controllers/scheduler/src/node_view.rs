@@ -22,7 +22,10 @@ pub struct NodeView<'a> {
 struct Trial<'a> {
     /// Added (1) and removed (-1) pods by uid.
     differences: BTreeMap<&'a str, (&'a PodInfo, i64)>,
+    /// Without extended resources, of which each pod can have thousands.
     requested: Resources,
+    /// The extended resources that were asked for: the number of counted changes, and the sum after them.
+    extended: RefCell<HashMap<String, (usize, i64)>>,
     pod_count: i64,
     /// All additions and removals, in their order.
     changes: Vec<(&'a PodInfo, i64)>,
@@ -137,9 +140,19 @@ impl<'a> NodeView<'a> {
         self.trial.as_ref().map_or(self.info.pods.len() as i64, |trial| trial.pod_count)
     }
 
-    /// Sum of the pods' requests.
-    pub fn requested(&self) -> &Resources {
-        self.trial.as_ref().map_or(&self.info.requested, |trial| &trial.requested)
+    /// Sum of the pods' requests for a resource.
+    pub fn requested(&self, name: &str) -> i64 {
+        let Some(trial) = &self.trial else { return self.info.requested.get(name) };
+        if let Some(sum) = trial.requested.built_in(name) {
+            return sum;
+        }
+        let mut extended = trial.extended.borrow_mut();
+        let (counted, sum) = extended.entry(name.to_owned()).or_insert_with(|| (0, self.info.requested.get(name)));
+        for (pod, sign) in &trial.changes[*counted..] {
+            *sum = sum.wrapping_add(sign * pod.requests.get(name));
+        }
+        *counted = trial.changes.len();
+        *sum
     }
 
     fn change(&mut self, pod: &'a PodInfo, sign: i64) {
@@ -147,14 +160,15 @@ impl<'a> NodeView<'a> {
         let trial = self.trial.get_or_insert_with(|| {
             Box::new(Trial {
                 differences: BTreeMap::new(),
-                requested: self.info.requested.clone(),
+                requested: self.info.requested.without_extended(),
+                extended: RefCell::default(),
                 pod_count,
                 changes: Vec::new(),
                 tallies: RefCell::default(),
                 volumes: RefCell::default(),
             })
         });
-        trial.requested.add(&pod.requests, sign);
+        trial.requested.add(&pod.requests.without_extended(), sign);
         trial.pod_count += sign;
         trial.changes.push((pod, sign));
         if trial.differences.remove(pod.uid()).is_none() {
@@ -203,5 +217,18 @@ mod tests {
             view.add(pod);
             assert!((0..20).all(|query| view.weigh_differences(query, |_| 1) == expected));
         }
+    }
+
+    #[test]
+    fn a_trial_does_not_copy_extended_resources() {
+        let (mut info, mut victim) = (NodeInfo::default(), PodInfo::clone(&pod("p")));
+        info.requested.extended = [("a".to_owned(), 5), ("b".to_owned(), 5)].into();
+        victim.requests.extended = [("a".to_owned(), 2)].into();
+        let mut view = NodeView::new(&info, 0);
+        view.remove(&victim);
+        assert!(view.trial.as_ref().unwrap().requested.extended.is_empty());
+        assert_eq!(["a", "a", "b"].map(|name| view.requested(name)), [3, 3, 5]);
+        view.add(&victim);
+        assert_eq!(view.requested("a"), 5);
     }
 }

@@ -55,12 +55,21 @@ impl Resources {
     }
 
     pub fn get(&self, name: &str) -> i64 {
+        self.built_in(name).unwrap_or_else(|| self.extended.get(name).copied().unwrap_or(0))
+    }
+
+    /// `None` for an extended resource.
+    pub(crate) fn built_in(&self, name: &str) -> Option<i64> {
         match name {
-            "cpu" => self.milli_cpu,
-            "memory" => self.memory_bytes,
-            "ephemeral-storage" => self.ephemeral_storage_bytes,
-            _ => self.extended.get(name).copied().unwrap_or(0),
+            "cpu" => Some(self.milli_cpu),
+            "memory" => Some(self.memory_bytes),
+            "ephemeral-storage" => Some(self.ephemeral_storage_bytes),
+            _ => None,
         }
+    }
+
+    pub(crate) fn without_extended(&self) -> Self {
+        Self { extended: BTreeMap::new(), ..*self }
     }
 
     /// Adds `other`, or subtracts it if `sign` is -1. Subtracting an added amount restores the sum, even after an overflow.

@@ -43,7 +43,7 @@ impl BalancedAllocation {
     /// 100 minus the standard deviation of the used shares in percent.
     fn balance(&self, pod: &PodInfo, node: &NodeView, added: &Resources) -> i64 {
         let shares = self.resources.iter().filter_map(|resource| {
-            let used = node.requested().get(&resource.name).saturating_add(added.get(&resource.name));
+            let used = node.requested(&resource.name).saturating_add(added.get(&resource.name));
             Some((used as f64 / resource.capacity(pod, node.info)? as f64).min(1.0))
         });
         let count = shares.clone().count().max(1) as f64;

@@ -46,7 +46,7 @@ impl Plugin for NodeResourcesFit {
         let extended = pod.requests.extended.keys().map(String::as_str).filter(|name| !self.ignores(name));
         for name in BUILT_IN.into_iter().chain(extended) {
             let (wanted, offered) = (pod.requests.get(name), node.info.allocatable.get(name));
-            if wanted > 0 && wanted > offered.saturating_sub(node.requested().get(name)) {
+            if wanted > 0 && wanted > offered.saturating_sub(node.requested(name)) {
                 rejection.is_final |= wanted > offered;
                 if rejection.reasons.len() < REASONS_MAX {
                     rejection.reasons.push(format!("Insufficient {name}").into());

@@ -2,7 +2,7 @@
 
 use crate::Config;
 use crate::config::Connect;
-use crate::testing::{Bench, pod};
+use crate::testing::{Bench, node, pod};
 use api_client::leader::NotLeading;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -103,6 +103,9 @@ async fn serve(listener: TcpListener) {
             "/long-error/filter" => json!({"Error": "x".repeat(100_000)}),
             "/long-reason/filter" => json!({"FailedNodes": {"a": "x".repeat(100_000)}}),
             "/long-body/bind" => json!({"more": "x".repeat(100_000)}),
+            "/count/preempt" => {
+                json!({"Error": format!("{} nodes", request["NodeNameToVictims"].as_object().unwrap().len())})
+            }
             "/x/filter" => json!({"nodenames": ["b", "c"], "failedNodes": {"a": "too warm"}}),
             "/x/score" => json!([{"Host": "c", "Score": 10}]),
             "/x/preempt" => json!({"NodeNameToMetaVictims": {"b": request["NodeNameToMetaVictims"]["b"]}}),
@@ -171,4 +174,20 @@ async fn a_former_leader_binds_no_pods_through_an_extender() {
     bench.fence.close();
     let failure = bench.profiles[0].bind(&pod("p"), "a").await.unwrap_err();
     assert!(failure.message.ends_with(&NotLeading.to_string()), "{failure:?}");
+}
+
+#[tokio::test]
+async fn the_victims_in_a_request_to_an_extender_are_limited() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/count", listener.local_addr().unwrap());
+    let extender = json!({"urlPrefix": url, "preemptVerb": "preempt", "httpTimeout": "90s"});
+    let mut bench = Bench::with(parse(&format!("extenders: [{extender}]")).await.unwrap(), &[], &[]);
+    for number in 0..6 {
+        bench.cache.set_node(node(&format!("n{number}")));
+        bench.cache.confirm(&pod(&format!("v{number} cpu=4 node=n{number} image={}", "i".repeat(1_000_000))));
+    }
+    tokio::select! {
+        () = serve(listener) => panic!("the extender has ended"),
+        decision = bench.decide("p cpu=4 priority=5") => assert!(decision.ends_with(": 4 nodes"), "{decision}"),
+    }
 }
