@@ -17,9 +17,15 @@ const ADDRESSES_MAX: usize = 16;
 const PORTS_MAX: usize = 1000;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// The Services that got their ports in the last assignment, by uid. The status shows the ports only while a Service has an address.
+/// The result of the last assignment. It takes precedence over the status, which other clients can write, and which shows the ports only
+/// while a Service has an address.
 #[derive(Default)]
-pub(super) struct Granted(HashMap<Option<String>, Arc<Service>>);
+pub(super) struct Granted {
+    /// The Services that got their ports, by uid.
+    services: HashMap<Option<String>, Arc<Service>>,
+    /// The ports that Ingresses got.
+    of_ingresses: Vec<u16>,
+}
 
 /// The nodes that can accept connections, in the order of their names.
 pub(super) struct Nodes(Vec<Usable>);
@@ -86,13 +92,15 @@ pub(super) fn usable(node: &Node) -> Option<Usable> {
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     // A node reports its addresses itself, and the proxies of all nodes take over the published ones.
     let parsed = internal.filter_map(|address| address.address.parse::<IpAddr>().ok()).filter(|ip| is_dialable(*ip));
+    // With an IPv4-mapped address, the whole status of a load balancer would be rejected.
+    let parsed = parsed.filter(|ip| ip.to_canonical() == *ip);
     let addresses =
         [IpAddr::is_ipv4, IpAddr::is_ipv6].iter().filter_map(|family| parsed.clone().find(family)).collect();
     Some(Usable { name: node.name_any(), addresses, is_excluded: node.labels().contains_key(EXCLUDED) })
 }
 
 /// Returns each Service with the reason why it cannot have all its ports, if there is one. Reserved ports come first, then
-/// those that a Service already has, those of Ingresses, and those of the other Services by age. Replaces `granted`.
+/// those in `granted`, those in a status, those of Ingresses, and those of the other Services by age. Replaces `granted`.
 pub(super) fn assign_ports(
     mut services: Vec<Arc<Service>>,
     reserved: &[u16],
@@ -100,19 +108,21 @@ pub(super) fn assign_ports(
     granted: &mut Granted,
 ) -> Vec<(Arc<Service>, Option<String>)> {
     services.sort_by_key(|service| service.creation_timestamp());
-    let before = std::mem::take(&mut granted.0);
+    let before = std::mem::take(&mut granted.services);
     // The position of the Service that has a port; `None` for the cluster itself.
     let mut owners = HashMap::new();
     let of_cluster = |port: &u16| ((i32::from(*port), "TCP"), None);
     owners.extend(of_ingresses.iter().map(of_cluster));
-    for (position, service) in services.iter().enumerate() {
-        let had: HashSet<_> = before.get(&service.metadata.uid).into_iter().flat_map(|old| ports(old)).collect();
-        owners.extend(ports(service).filter(|port| had.contains(port)).map(|port| (port, Some(position))));
-    }
     for (position, service) in services.iter().enumerate().rev() {
         let held = published(service).iter().take(1).flat_map(|point| &point.ports).flatten();
         owners.extend(held.map(|port| ((port.port, port.protocol.as_str()), Some(position))));
     }
+    for (position, service) in services.iter().enumerate() {
+        let had: HashSet<_> = before.get(&service.metadata.uid).into_iter().flat_map(|old| ports(old)).collect();
+        owners.extend(ports(service).filter(|port| had.contains(port)).map(|port| (port, Some(position))));
+    }
+    owners.extend(of_ingresses.iter().filter(|port| granted.of_ingresses.contains(port)).map(of_cluster));
+    granted.of_ingresses = of_ingresses.iter().filter(|port| owners[&of_cluster(port).0].is_none()).copied().collect();
     owners.extend(reserved.iter().map(of_cluster));
     owners.extend(reserved.iter().map(|port| ((i32::from(*port), "UDP"), None)));
     let mut outcomes = Vec::new();
@@ -124,12 +134,12 @@ pub(super) fn assign_ports(
         let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));
         if taken.is_none() {
             owners.extend(ports(service).map(|port| (port, Some(position))));
-            granted.0.insert(service.metadata.uid.clone(), Arc::clone(service));
+            granted.services.insert(service.metadata.uid.clone(), Arc::clone(service));
         }
         let conflict = taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
         outcomes.push((Arc::clone(service), conflict));
     }
-    if before.keys().any(|uid| !granted.0.contains_key(uid)) {
+    if before.keys().any(|uid| !granted.services.contains_key(uid)) {
         // The other ports of a Service that now has a conflict are free. This repeats only once: all Services in `granted`
         // keep their ports.
         return assign_ports(services, reserved, of_ingresses, granted);

@@ -129,7 +129,15 @@ fn the_number_of_ports_is_limited() {
 #[test]
 fn addresses_that_no_node_can_have_are_not_published() {
     let service = from_value(json!({"spec": {"ipFamilies": ["IPv4", "IPv6"]}})).unwrap();
-    for address in ["169.254.169.254", "::ffff:169.254.169.254", "fe80::1", "224.0.0.251", "255.255.255.255", "::"] {
+    for address in [
+        "169.254.169.254",
+        "::ffff:169.254.169.254",
+        "::ffff:10.0.0.9",
+        "fe80::1",
+        "224.0.0.251",
+        "255.255.255.255",
+        "::",
+    ] {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}],
             "addresses": [{"type": "InternalIP", "address": address}]});
         let node = from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap();
@@ -184,4 +192,18 @@ fn only_pods_with_host_ports_are_indexed() {
     apply("late", "5", 9101, "Failed");
     pods.delete(&Key::new("ops", "early"));
     assert_eq!((index.list().len(), *changes.borrow()), (0, 4));
+}
+
+#[test]
+fn a_forged_status_takes_no_port_from_a_load_balancer_or_from_ingresses() {
+    let service = |uid: &str, port: u16| {
+        let ports = json!([{"port": port, "protocol": "TCP"}]);
+        let status = json!({"loadBalancer": {"ingress": [{"ports": ports}]}});
+        from_value(json!({"metadata": {"uid": uid}, "spec": {"ports": ports}, "status": status})).unwrap()
+    };
+    let mut granted = Granted::default();
+    assign_ports(vec![service("owner", 81)], &[], &[443], &mut granted);
+    let services = vec![service("a", 81), service("b", 443), service("owner", 81)];
+    let outcomes = assign_ports(services, &[], &[443], &mut granted);
+    assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), [false, false, true]);
 }
