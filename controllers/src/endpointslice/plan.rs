@@ -2,12 +2,14 @@
 
 use super::{ports, topology};
 use crate::objects::{controller_reference, is_finished, is_terminating, name, ready_condition, reference, uid};
+use daemon::resolver::is_dialable;
 use k8s_openapi::api::core::v1::{Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Label with the Service's name.
@@ -263,11 +265,15 @@ pub fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
-/// Returns the pod's address of this family.
+/// Returns the pod's address of this family, in canonical form.
+///
+/// A pod's status can have addresses that are invalid as endpoints. They are skipped, because the whole slice would be rejected.
 pub fn address(pod: &Pod, family: &str) -> Option<String> {
-    let is_family = |ip: &String| if family == "IPv6" { ip.contains(':') } else { ip.contains('.') };
     let status = pod.status.as_ref()?;
-    status.pod_ips.iter().flatten().map(|ip| &ip.ip).chain(status.pod_ip.as_ref()).find(|ip| is_family(ip)).cloned()
+    let texts = status.pod_ips.iter().flatten().map(|ip| &ip.ip).chain(status.pod_ip.as_ref());
+    let mut parsed = texts.filter_map(|text| text.parse::<IpAddr>().ok()).map(|ip| ip.to_canonical());
+    let ip = parsed.find(|ip| ip.is_ipv6() == (family == "IPv6"))?;
+    (is_dialable(ip) && !ip.is_loopback()).then(|| ip.to_string())
 }
 
 /// Name of the pod in the Service's DNS domain. Only a pod with the Service's name as its subdomain has one.

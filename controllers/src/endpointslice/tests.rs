@@ -233,3 +233,16 @@ fn the_headless_label_is_not_copied_from_the_service() {
     let plan = planned(&service, &[], &[], |_| None);
     assert!(!plan.create[0].metadata.labels.as_ref().unwrap().contains_key(plan::HEADLESS));
 }
+
+#[test]
+fn an_address_that_a_slice_cannot_have_is_left_out() {
+    let with = |ip: &str| {
+        let mut forged = Pod::clone(&pod(1, true));
+        forged.status.as_mut().unwrap().pod_ip = Some(ip.to_owned());
+        Arc::new(forged)
+    };
+    for ip in ["127.0.0.1", "169.254.0.1", "0.0.0.0", "224.0.0.1", "64:ff9b::10.0.0.1"] {
+        assert_eq!(sizes(&planned(&service(), &[pod(0, true), with(ip)], &[], |_| None).create), [1], "{ip}");
+    }
+    assert_eq!(plan::address(&with("FD00:0::1"), "IPv6").as_deref(), Some("fd00::1"));
+}
