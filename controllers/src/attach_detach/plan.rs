@@ -62,11 +62,13 @@ impl Volume {
         let Some(status) = &node.status else { return true };
         let is_mounted = status.volumes_in_use.as_ref().is_some_and(|used| used.contains(&self.unique_name()));
         let is_ready = status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True");
-        let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-        !is_mounted
-            || taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
-            || !is_ready && unneeded >= UNMOUNT_WAIT_MAX
+        !is_mounted || is_out_of_service(node) || !is_ready && unneeded >= UNMOUNT_WAIT_MAX
     }
+}
+
+pub(super) fn is_out_of_service(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
 }
 
 /// The reason why a pod does not get an exclusive volume. `users` need it on the node to which it is attached. Pods of other

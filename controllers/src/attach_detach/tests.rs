@@ -139,3 +139,21 @@ async fn an_attachment_that_may_exist_keeps_an_exclusive_volume_from_other_nodes
         }
     }
 }
+
+#[tokio::test]
+async fn a_node_that_is_out_of_service_loses_its_volumes_without_its_annotation() {
+    let (server, path) = (Server::default(), format!("{ATTACHMENTS}/{ON_C}"));
+    let context = context(&server.client());
+    let (informers, controller) = (&context.informers, Controller::new(&context));
+    let volume: PersistentVolume =
+        typed(json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "b", "volumeHandle": "a"}}}));
+    server.put(&path, json!(Volume::of(&volume).unwrap().attachment("c")));
+    informers.volumes.apply(typed(json!(volume)));
+    informers.attachments.apply(typed(server.get(&path).unwrap()));
+    for (version, taint, is_kept) in [("1", "other", true), ("2", "node.kubernetes.io/out-of-service", false)] {
+        let metadata = json!({"name": "c", "resourceVersion": version});
+        informers.nodes.apply(typed(json!({"metadata": metadata, "spec": {"taints": [{"key": taint}]}})));
+        controller.reconcile(&Key::new("", "c")).await.unwrap();
+        assert_eq!(server.get(&path).is_some(), is_kept);
+    }
+}
