@@ -164,8 +164,13 @@ pub(crate) fn phase(pod: &Pod) -> &str {
 
 /// The condition `Ready`, if it is true.
 pub(crate) fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
+    true_condition(pod, "Ready")
+}
+
+/// The first condition of this type, if it is true. Repeated ones do not count, because patches change only the first.
+pub(crate) fn true_condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
-    conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == "True")
+    conditions.iter().find(|condition| condition.type_ == type_).filter(|condition| condition.status == "True")
 }
 
 /// The init containers that run as long as the pod.

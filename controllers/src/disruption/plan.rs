@@ -1,6 +1,6 @@
 //! Computes the status of a PodDisruptionBudget from its pods. Pure.
 
-use crate::objects::{controller_of, is_finished, is_terminating, name, ready_condition, share_of};
+use crate::objects::{controller_of, is_finished, is_terminating, name, ready_condition, share_of, true_condition};
 use api_client::events::condition_message;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -160,13 +160,8 @@ fn with_condition(conditions: Option<Vec<Condition>>, mut new: Condition) -> Vec
 
 /// Time until a pod loses its condition `DisruptionTarget`, because it was not deleted. `None` if it keeps it.
 pub(super) fn disruption_left(pod: &Pod, now: Timestamp) -> Option<Duration> {
-    let conditions = pod.status.as_ref()?.conditions.as_deref()?;
-    let is_stale = |condition: &&PodCondition| {
-        condition.type_ == "DisruptionTarget"
-            && condition.status == "True"
-            && condition.reason.as_deref() != Some("TerminationByKubelet")
-    };
-    let condition = conditions.iter().find(is_stale)?;
+    let is_stale = |condition: &&PodCondition| condition.reason.as_deref() != Some("TerminationByKubelet");
+    let condition = true_condition(pod, "DisruptionTarget").filter(is_stale)?;
     if is_terminating(&pod.metadata) || is_finished(pod) {
         return None;
     }

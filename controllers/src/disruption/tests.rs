@@ -253,3 +253,14 @@ async fn a_reset_condition_has_the_current_generation_and_no_reason() {
     let fields = ["status", "observedGeneration", "reason", "message"].map(|field| &condition[field]);
     assert_eq!(json!(fields), json!(["False", 2, null, null]));
 }
+
+#[test]
+fn only_the_first_condition_of_a_type_counts() {
+    let repeated = |kind: &str| {
+        let mut pod = pod("p", None);
+        pod["status"]["conditions"] = json!([{"type": kind, "status": "False"}, {"type": kind, "status": "True"}]);
+        serde_json::from_value(pod).unwrap()
+    };
+    let is_ready = crate::objects::ready_condition(&repeated("Ready")).is_some();
+    assert_eq!((is_ready, plan::disruption_left(&repeated("DisruptionTarget"), now())), (false, None));
+}

@@ -105,7 +105,9 @@ impl Controller {
         let is_silent = last_heartbeat.elapsed() > grace;
         if is_silent && let Some(conditions) = plan::unknown_conditions(&node, now) {
             let was_ready = plan::is_ready(&node);
-            let patch = Patch::Strategic(json!({ "status": { "conditions": conditions } }));
+            // Replaces the list, because a strategic merge patch keeps repeated conditions.
+            let metadata = json!({ "resourceVersion": node.metadata.resource_version });
+            let patch = Patch::Merge(json!({ "metadata": metadata, "status": { "conditions": conditions } }));
             let node = nodes.patch_status(&key.name, &PatchParams::default(), &patch).await?;
             if was_ready {
                 // A node that was not ready before has already reported that itself.

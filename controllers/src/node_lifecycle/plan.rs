@@ -28,8 +28,10 @@ const EVICTING_TAINTS_MAX: usize = 100;
 
 /// The new conditions of a node that stopped reporting, or `None` if it already has them.
 pub fn unknown_conditions(node: &Node, now: Timestamp) -> Option<Vec<NodeCondition>> {
-    let mut conditions = conditions(node).to_vec();
-    let mut changed = false;
+    // The API accepts repeated types. A second condition `Ready` must not stay true.
+    let (reported, mut seen) = (conditions(node), HashSet::new());
+    let mut conditions: Vec<_> = reported.iter().filter(|one| seen.insert(&one.type_)).cloned().collect();
+    let mut changed = conditions.len() < reported.len();
     for type_ in CONDITIONS {
         match conditions.iter_mut().find(|condition| condition.type_ == type_) {
             Some(condition) if condition.status == "Unknown" => {}
@@ -385,5 +387,17 @@ mod tests {
         let pod: Pod = crate::testing::typed(json!({"spec": spec, "status": {"conditions": [bound]}}));
         let later = "2026-01-01T01:01:00Z".parse().unwrap();
         assert_eq!(eviction(&pod, &[taint], now(), later), Eviction::In(240));
+    }
+
+    #[test]
+    fn a_repeated_condition_does_not_keep_a_silent_node_ready() {
+        let mut node = node("True");
+        let ready = conditions(&node)[0].clone();
+        // In the second round, the first condition of each type is already `Unknown`.
+        for _ in 0..2 {
+            node.status.as_mut().unwrap().conditions.as_mut().unwrap().push(ready.clone());
+            node.status.as_mut().unwrap().conditions = unknown_conditions(&node, now());
+            assert_eq!(Vec::from_iter(conditions(&node).iter().map(|one| &one.status)), ["Unknown"; 4]);
+        }
     }
 }
