@@ -389,4 +389,17 @@ mod tests {
         let again = Backend::open(directory.path()).unwrap();
         assert_eq!(again.generation().recover().unwrap().last.map(|id| id.index), Some(1));
     }
+
+    #[test]
+    fn a_database_that_has_lost_the_name_of_its_manifest_keeps_its_tables() {
+        let directory = tempfile::tempdir().unwrap();
+        let (root, current) = (directory.path(), generation_path(directory.path(), 2).join("CURRENT"));
+        create_second_generation(root);
+        let content = fs::read(&current).unwrap();
+        fs::remove_file(&current).unwrap();
+        let have_failed = [(); 2].map(|()| Backend::open(root).is_err());
+        fs::write(&current, content).unwrap();
+        assert_eq!(Backend::open(root).unwrap().generation().recover().unwrap().last.map(|id| id.index), Some(1));
+        assert_eq!(have_failed, [true; 2]);
+    }
 }

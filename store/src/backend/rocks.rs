@@ -52,6 +52,7 @@ pub(super) struct Snapshot<'a> {
 impl Database {
     /// Opens or creates the database in `path`.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
+        check_current_file(path)?;
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -215,6 +216,24 @@ fn without_cache() -> ReadOptions {
 
 fn handle(db: &DB, column: Column) -> &ColumnFamily {
     db.cf_handle(column.name()).expect("every column is opened with the database")
+}
+
+/// Fails if a database has tables but no file `CURRENT`. RocksDB would create an empty database, and delete the tables.
+fn check_current_file(path: &Path) -> io::Result<()> {
+    let current = path.join("CURRENT");
+    if current.try_exists()? || !path.try_exists()? {
+        return Ok(());
+    }
+    for entry in std::fs::read_dir(path)? {
+        if entry?.path().extension().is_some_and(|extension| extension == "sst") {
+            return Err(io::Error::other(format!(
+                "{} is missing: write one line to it with the name of the MANIFEST file beside it, replace this member, or restore a \
+                 backup",
+                current.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn column_options(column: Column, cache: &Cache) -> Options {
