@@ -204,6 +204,8 @@ fn only_the_first_yaml_document_is_read() {
     let cases = [
         ("a: 1\n---\nb: [\n", json!({"a": 1})),
         ("# c\n---\na: 1\n...\nb: [\n", json!({"a": 1})),
+        ("  # c\n---\na: 1\n", json!({"a": 1})),
+        ("\u{feff}# c\n---\na: 1\n", json!({"a": 1})),
         ("%YAML 1.2\n--- {a: 1}\n", json!({"a": 1})),
         ("a: |\n  x\n  ---\n  y\n", json!({"a": "x\n---\ny\n"})),
         ("a: ---b\n", json!({"a": "---b"})),
@@ -344,4 +346,16 @@ fn a_duplicate_yaml_key_is_reported_in_one_short_line() {
     let lines: Vec<&str> = decoded.duplicates[0].lines().skip(1).collect();
     assert_eq!(lines.len(), 10);
     assert!(lines.iter().all(|line| line.len() < 500 && line.contains(r#"key "x\n  \n"#)), "{lines:?}");
+}
+
+#[test]
+fn a_yaml_integer_with_a_leading_zero_is_octal() {
+    let decoded = decode(Format::Yaml, b"[0400, 0644, 0, 00, -010, '0400']").unwrap().value;
+    assert_eq!(decoded, json!([256, 420, 0, 0, -8, "0400"]));
+    assert_eq!(decode(Format::Yaml, &encode_as(Format::Yaml, &decoded)).unwrap().value, decoded);
+}
+
+#[test]
+fn a_yaml_text_that_begins_with_a_tab_is_quoted_for_go_clients() {
+    assert_eq!(encode_as(Format::Yaml, &json!({"a": "\tb\nc"})), "a: \"\\tb\\nc\"\n");
 }

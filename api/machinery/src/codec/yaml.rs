@@ -8,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
-use serde_saphyr::{FlowMap, FlowSeq, Options, alias_limits, budget, options};
+use serde_saphyr::{DoubleQuoted, FlowMap, FlowSeq, Options, alias_limits, budget, options};
 
 use super::budget::Budget;
 use super::build::{Findings, Stop, append_name};
@@ -47,7 +47,7 @@ const BLOCK_LEVELS_MAX: usize = 32;
 
 pub(super) fn decode(body: &[u8], budget: &Budget) -> Result<Decoded, DecodeError> {
     let text = std::str::from_utf8(body).map_err(|_| DecodeError::Yaml("invalid leading UTF-8 octet".into()))?;
-    let text = first_document(text);
+    let text = first_document(text.strip_prefix('\u{feff}').unwrap_or(text));
     if text.trim().is_empty() {
         return Ok(Decoded { value: Value::Null, duplicates: Vec::new(), memory_bytes: 0 });
     }
@@ -97,6 +97,10 @@ impl Serialize for Nested<'_> {
             }
             Value::Array(_) => FlowSeq(self.value).serialize(serializer),
             Value::Object(_) => FlowMap(self.value).serialize(serializer),
+            // go-yaml cannot read a block of text that begins with a tab.
+            Value::String(text) if text.trim_start_matches('\n').starts_with('\t') => {
+                DoubleQuoted(text).serialize(serializer)
+            }
             scalar => scalar.serialize(serializer),
         }
     }
@@ -123,6 +127,8 @@ fn limits(text: &str) -> Options {
         },
         alias_limits: alias_limits! { max_total_replayed_events: repeated_events },
         duplicate_keys: DuplicateKeyPolicy::LastWins,
+        // As in go-yaml. File modes such as 0400 are written in this way.
+        legacy_octal_numbers: true,
         with_snippet: false,
         // The parser queues comments without a limit in some places, and fails after 32 of them in others.
         emit_comments: false,
@@ -140,7 +146,7 @@ fn first_document(text: &str) -> &str {
         if has_begun && (starts || is_marker(line, "...")) {
             return &text[..at];
         }
-        has_begun |= starts || !(line.trim().is_empty() || line.starts_with(['#', '%']));
+        has_begun |= starts || !(line.trim().is_empty() || line.trim_start().starts_with('#') || line.starts_with('%'));
         at += line.len();
     }
     text
