@@ -157,6 +157,11 @@ impl Decoder<'_> {
                 };
                 self.budget.insert(map, key.into(), found)?;
             }
+            // Go clients copy raw output, such as that of a probe, to these fields. In other fields, a replacement would change data.
+            Shape::String if matches!(name, "message" | "note") => {
+                let Wire::Bytes(text) = wire else { return Err(Error::Wire) };
+                self.budget.insert(out, name.into(), self.text(String::from_utf8_lossy(text))?)?;
+            }
             _ => {
                 let value = self.single(field, wire)?;
                 if !value.is_null() {

@@ -250,3 +250,10 @@ fn json_within_a_message_counts_for_the_depth_of_the_object() {
     assert_eq!(crate::codec::decode_json(&crate::codec::encode(&deepest)), Ok(deepest));
     assert_eq!(revision(crate::codec::NESTING_DEPTH_MAX).err(), Some(Error::Depth));
 }
+
+#[test]
+fn invalid_utf8_is_replaced_only_in_messages() {
+    let decoded = |kind, object: &[u8]| decode(Schema::built_in(), &envelope("v1", kind, object), &expected("", kind));
+    assert_eq!(decoded("Event", &bytes(4, b"failed: \xff")).unwrap()["message"], "failed: \u{fffd}");
+    assert!(decoded("ConfigMap", &bytes(2, &[bytes(1, b"message"), bytes(2, b"\xff")].concat())).is_err());
+}
