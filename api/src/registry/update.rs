@@ -28,6 +28,8 @@ use std::sync::Arc;
 /// Memory above [`DECODED_BYTES_MAX`] that only updates of the status, and updates that remove a finalizer, may add to an object.
 /// So controllers can still handle an object that its owner has filled.
 const RESERVE_BYTES: usize = 8 * 1024 * 1024;
+/// The part of [`RESERVE_BYTES`] that a node cannot use, so that controllers can mark its pods as not ready.
+const CONTROLLER_RESERVE_BYTES: usize = 64 * 1024;
 
 /// The part of an object that an update may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,13 +58,13 @@ impl Next {
     /// Returns 413 if the update makes the decoded object larger, and the result exceeds the limit for a body. Otherwise repeated
     /// patches could build an object that needs far more memory than requests reserve for it.
     async fn limit_growth(mut self, cx: &Cx<'_>, part: Part, old: &Value) -> Result<Self, Status> {
-        if self.delete || part == Part::Exact || fits(part, &self.value, old) {
+        if self.delete || part == Part::Exact || fits(cx, part, &self.value, old) {
             return Ok(self);
         }
         // `managedFields` is left out first, as for an object that is too large for the store.
         if !cx.manager.has_applied {
             metadata::drop_owners(&mut self.value);
-            if fits(part, &self.value, old) {
+            if fits(cx, part, &self.value, old) {
                 return Ok(self);
             }
         }
@@ -328,9 +330,10 @@ fn checked_finalize(kind: &Kind, name: &str, mut mutated: Value, old: &Value) ->
 }
 
 /// True if the decoded form of `new` is within its limit, or not larger than that of `old`.
-fn fits(part: Part, new: &Value, old: &Value) -> bool {
+fn fits(cx: &Cx<'_>, part: Part, new: &Value, old: &Value) -> bool {
     let has_reserve = part == Part::Status || meta::finalizers(new).count() < meta::finalizers(old).count();
-    let bytes_max = DECODED_BYTES_MAX + if has_reserve { RESERVE_BYTES } else { 0 };
+    let reserve = RESERVE_BYTES - if cx.user.node_name().is_some() { CONTROLLER_RESERVE_BYTES } else { 0 };
+    let bytes_max = DECODED_BYTES_MAX + if has_reserve { reserve } else { 0 };
     let bytes = codec::memory_bytes(new);
     bytes <= bytes_max || bytes <= codec::memory_bytes(old)
 }

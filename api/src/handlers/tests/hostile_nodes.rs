@@ -71,3 +71,17 @@ async fn a_node_cannot_use_up_the_limits_for_decoded_objects() {
     let conditions = json!({"conditions": vec![json!({"type": "a"}); 20_000]});
     assert_eq!(set_status(&server, &format!("{CLAIMS}/c"), conditions).await, 403);
 }
+
+#[tokio::test]
+async fn a_node_leaves_a_part_of_the_limit_for_a_decoded_pod_to_controllers() {
+    let ((mut server, admin), path) = (start_as_node().await, format!("{PODS}/p"));
+    let statuses = json!([{"name": "unknown", "allocatedResourcesStatus": vec![json!({"name": ""}); 29_000]}]);
+    for key in ["containerStatuses", "initContainerStatuses"] {
+        assert_eq!(set_status(&server, &path, json!({key: statuses})).await, 200);
+    }
+    let left = (40 << 20) - api_machinery::codec::memory_bytes(&server.get(&path).await.expect(200));
+    let nearly_full = json!({"message": "x".repeat(left - 1024)});
+    assert_eq!(set_status(&server, &path, nearly_full.clone()).await, 413);
+    server.user = admin;
+    assert_eq!(set_status(&server, &path, nearly_full).await, 200);
+}
