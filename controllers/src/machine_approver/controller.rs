@@ -61,12 +61,13 @@ pub(super) async fn reserve(client: &Client, node: &str, key: &str) -> kube::Res
     if !api_machinery::names::is_dns1123_subdomain(node).is_empty() {
         return Ok(false);
     }
+    // Checked first: the Lease still names the first key of its node, which may have leaked since.
+    if Api::<Node>::all(client.clone()).get_opt(node).await?.is_some() {
+        return Ok(false);
+    }
     let leases: Api<Lease> = Api::namespaced(client.clone(), NODE_LEASES);
     if let Some(lease) = leases.get_opt(node).await? {
         return Ok(annotation(&lease.metadata, JOIN_KEY) == Some(key));
-    }
-    if Api::<Node>::all(client.clone()).get_opt(node).await?.is_some() {
-        return Ok(false);
     }
     let mut lease = Lease::default();
     lease.metadata.name = Some(node.to_owned());

@@ -83,3 +83,11 @@ fn a_padded_request_is_not_approved_automatically() {
         assert_eq!([step(&csr).is_some(), signer::step(&csr) != signer::Step::Nothing], [is_approved; 2]);
     }
 }
+
+#[tokio::test]
+async fn the_first_key_of_a_registered_node_does_not_get_its_name_again() {
+    let server = Server::default();
+    assert!(reserve(&server.client(), "a", "1").await.unwrap());
+    server.put("/api/v1/nodes/a", json!({"metadata": {"name": "a"}}));
+    assert!(!reserve(&server.client(), "a", "1").await.unwrap());
+}
