@@ -7,6 +7,7 @@
 use crate::Context;
 use crate::discover;
 use crate::objects::{created, ignore_gone_or_changed, name};
+use api_client::errors::is_too_large;
 use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, lists};
@@ -14,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::{DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams};
-use kube::core::ApiResource;
+use kube::core::{ApiResource, Status};
 use kube::{Api, Client, Error};
 use serde_json::json;
 use std::time::Duration;
@@ -80,6 +81,7 @@ impl Migration {
             found => Some(found?),
         };
         let mut page = ListParams::default().limit(PAGE_OBJECTS);
+        let mut too_large = None;
         loop {
             let (objects, list) = lists::versions(&self.api(kind, None), &page).await?;
             let status = self.object.status.get_or_insert_default();
@@ -90,12 +92,20 @@ impl Migration {
                 // An object that another client has written since the list is migrated already.
                 let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": version } }));
                 let api = self.api(kind, Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty()));
-                ignore_gone_or_changed(api.patch_metadata(&escape(&key.name), &PatchParams::default(), &patch).await)?;
+                match api.patch_metadata(&escape(&key.name), &PatchParams::default(), &patch).await {
+                    // Encryption makes objects larger. A retry would fail again, and never reach the later objects.
+                    Err(Error::Api(status)) if is_too_large(&status) => too_large = too_large.or(Some(key)),
+                    patched => ignore_gone_or_changed(patched)?,
+                }
             }
             page.continue_token = list.continue_.filter(|token| !token.is_empty());
             if page.continue_token.is_none() {
                 break;
             }
+        }
+        if let Some(key) = too_large {
+            let message = format!("some objects are too large to be stored again; the first one is {key}");
+            return Err(Error::Api(Status::failure(&message, "RequestEntityTooLarge").with_code(413).boxed()));
         }
         let Some(DynamicObject { metadata, data, .. }) = definition else { return Ok(()) };
         let versions = data["spec"]["versions"].as_array().into_iter().flatten();
@@ -139,4 +149,27 @@ impl Migration {
 fn has_condition(migration: &StorageVersionMigration, type_: &str) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{client_with, typed};
+    use api_client::testing::Server;
+    use k8s_openapi::api::core::v1::Secret;
+
+    #[tokio::test]
+    async fn an_object_that_is_too_large_does_not_stop_the_migration_of_others() {
+        const MIGRATION: &str = "/apis/storagemigration.k8s.io/v1/storageversionmigrations/m";
+        let server = Server::with([(MIGRATION, json!({"metadata": {"name": "m"}}))]);
+        for name in ["large", "small"] {
+            server.put(&format!("/api/v1/secrets/{name}"), json!({"metadata": {"namespace": "a", "name": name}}));
+        }
+        let own = server.clone();
+        let client = client_with(&server, move |_, path| own.fail_requests(path.ends_with("/large").then_some(413)));
+        let mut migration = Migration { client, object: typed(server.get(MIGRATION).unwrap()) };
+        let error = migration.migrate(&ApiResource::erase::<Secret>(&())).await.unwrap_err();
+        assert_eq!(server.writes().last().unwrap(), "PATCH /api/v1/namespaces/a/secrets/small");
+        assert!(error.to_string().contains("a/large"), "{error}");
+    }
 }
