@@ -33,8 +33,8 @@ const REUSABLE_PER_NAMESPACE_MAX: usize = REUSABLE_MAX / 2;
 /// New connections of one [`Connector`] per [`TIME_WAIT`] that are closed normally. Further ones end with a reset, which frees the local
 /// port at once. Otherwise a client could use up the ports of the machine with 500 cancelled requests per second.
 const NORMAL_CLOSES_MAX: usize = 2048;
-/// Longest time between the close of a WebSocket's client and that reset. Data that is not relayed by then is lost.
-const RESET_DELAY: Duration = Duration::from_secs(10);
+/// Longest time between the close of a WebSocket's client and that of its endpoint. Data that is not relayed by then is lost.
+const CLOSE_DELAY: Duration = Duration::from_secs(10);
 /// Time for which Linux keeps the port of a connection that this side has closed first.
 const TIME_WAIT: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ pub(crate) struct Stream {
     reuse: Option<Slot<String>>,
     /// See [`NORMAL_CLOSES_MAX`].
     ends_with_reset: bool,
-    /// See [`RESET_DELAY`].
+    /// See [`CLOSE_DELAY`].
     end_of_input: Option<Pin<Box<Sleep>>>,
 }
 
@@ -223,11 +223,11 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.end_of_input.get_or_insert_with(|| Box::pin(sleep(CLOSE_DELAY)));
+        // A read that is already waiting has to poll the new timer.
+        context.waker().wake_by_ref();
         if self.ends_with_reset {
             // No FIN, because it could still lead to TIME_WAIT.
-            self.end_of_input.get_or_insert_with(|| Box::pin(sleep(RESET_DELAY)));
-            // A read that is already waiting has to poll the new timer.
-            context.waker().wake_by_ref();
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.socket).poll_shutdown(context)
@@ -375,6 +375,17 @@ mod tests {
         stream.shutdown().await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), 7);
         tokio::time::pause();
-        assert_eq!(tokio::time::timeout(2 * RESET_DELAY, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(tokio::time::timeout(2 * CLOSE_DELAY, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_websocket_ends_although_its_endpoint_ignores_the_close() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = Stream::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), None);
+        let (mut endpoint, _) = listener.accept().await.unwrap();
+        stream.shutdown().await.unwrap();
+        assert_eq!(endpoint.read(&mut [0]).await.unwrap(), 0);
+        tokio::time::pause();
+        assert_eq!(tokio::time::timeout(STALL_MAX, stream.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -6,6 +6,7 @@
 mod body;
 mod budget;
 mod certificates;
+mod client_socket;
 mod connection;
 mod endpoints;
 mod forward;

@@ -3,6 +3,7 @@
 use crate::body::SharedBody;
 use crate::budget::{Budgets, Shares};
 use crate::certificates::{Certificates, HTTP2};
+use crate::client_socket::ClientSocket;
 use crate::forward::{BUFFER_BYTES_MAX, Forwarder};
 use crate::headers::Peer;
 use crate::routes::{Routes, is_served};
@@ -145,7 +146,7 @@ async fn serve(
     forwarder: Arc<Forwarder>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     node_sockets::limit_stalls(&stream, STALL_MAX)?;
-    let stream = Yielding::new(stream);
+    let stream = Yielding::new(ClientSocket::new(stream));
     let (stream, is_http2) = match tls {
         None => (Either::Left(stream), false),
         Some(tls) => {

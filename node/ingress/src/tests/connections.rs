@@ -135,3 +135,16 @@ async fn streams_with_protocol_errors_count_as_reset() {
     }
     panic!("the server has sent no GOAWAY");
 }
+
+#[tokio::test]
+async fn a_silent_response_ends_when_a_client_with_further_input_is_gone() {
+    let (informers, Options { http, .. }, _supervisor) = proxy(18730).await;
+    let (listener, mut client) = (listen_as_endpoint(&informers).await, TcpStream::connect(http).await.unwrap());
+    client.write_all(b"GET /gone HTTP/1.1\r\nHost: shop.test\r\n\r\nX").await.unwrap();
+    let mut endpoint = respond(&listener, "Content-Length: 1\r\n\r\n").await;
+    client.read_u8().await.unwrap();
+    // After a normal close, the reset comes later, as the response to a keepalive.
+    node_sockets::reset_on_close(&client).unwrap();
+    drop(client);
+    assert!(tokio::time::timeout(Duration::from_secs(60), endpoint.read_u8()).await.unwrap().is_err());
+}
