@@ -19,7 +19,7 @@ const OPEN_MAX: usize = 32;
 const BLOCK_BYTES: u64 = 512;
 /// Attempts to remove a folder while new files keep appearing in it.
 const ATTEMPTS_MAX: u32 = 16;
-/// Time to remove one folder on a full disk; then the removal fails. A container can make the descent endless by moving folders.
+/// Time to remove one folder in place; then the removal fails. A container can make the descent endless by moving folders.
 const PRUNE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Levels that [`prune`] can return to, about 5 MB. Those further up need another descent.
 const PRUNED_LEVELS_MAX: usize = 1 << 16;
@@ -184,8 +184,11 @@ impl Moved {
                 Ok(()) | Err(Errno::NOENT) => return Ok(()),
                 // The name is in use: try the next number.
                 Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR) => {}
-                // The top folder needs another block. Free space until the move succeeds or the folder is gone.
-                Err(Errno::NOSPC | Errno::DQUOT) => prune(from, name, || began.elapsed() > PRUNE_MAX)?,
+                // The top folder needs another block, has too many subfolders, or belongs to another XFS project, which its
+                // owner can set. Remove files in place until the move succeeds or the folder is gone.
+                Err(Errno::NOSPC | Errno::DQUOT | Errno::MLINK | Errno::XDEV) => {
+                    prune(from, name, || began.elapsed() > PRUNE_MAX)?
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -378,18 +381,34 @@ mod tests {
         assert!(!root.path().join("d").exists());
     }
 
+    /// Calls `work` with an overlay of two file systems, whose lower layer has nested folders. `None` if it cannot be mounted.
+    fn on_overlay<T>(work: impl FnOnce(&Path) -> T) -> Option<T> {
+        let root = tempfile::tempdir().unwrap();
+        let script = "mkdir -p lower/a/b/c/d top merged; mount -t tmpfs tmpfs top; mkdir top/upper top/work
+            mount -t overlay -o xino=off,redirect_dir=off,lowerdir=lower,upperdir=top/upper,workdir=top/work overlay merged
+            touch merged/file";
+        let mounted = std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
+        let result = mounted.unwrap().success().then(|| work(&root.path().join("merged")));
+        crate::volumes::mounts::unmount_all(root.path()).unwrap();
+        if result.is_none() {
+            eprintln!("skipped: this needs root and overlayfs");
+        }
+        result
+    }
+
     #[test]
     fn files_are_visited_on_an_overlay_of_two_file_systems() {
-        let root = tempfile::tempdir().unwrap();
-        let script = "mkdir lower top merged; mount -t tmpfs tmpfs top; mkdir top/upper top/work
-            mount -t overlay -o xino=off,lowerdir=lower,upperdir=top/upper,workdir=top/work overlay merged; touch merged/file";
-        let mounted = std::process::Command::new("sh").args(["-ec", script]).current_dir(root.path()).status();
-        let mut visited = 0;
-        walk(&root.path().join("merged"), 1, || false, |_, _| visited += 1);
-        crate::volumes::mounts::unmount_all(root.path()).unwrap();
-        if !mounted.unwrap().success() {
-            return eprintln!("skipped: this needs root and overlayfs");
+        let mut is_visited = false;
+        if on_overlay(|merged| walk(merged, 1, || false, |_, name| is_visited |= name == c"file")).is_some() {
+            assert!(is_visited);
         }
-        assert_eq!(visited, 1);
+    }
+
+    /// A move of a lower folder fails with `EXDEV`, as one between the projects of XFS does.
+    #[test]
+    fn folders_that_cannot_be_moved_are_removed() {
+        if let Some(is_left) = on_overlay(|merged| remove(&merged.join("a")).map(|()| merged.join("a").exists())) {
+            assert!(!is_left.unwrap());
+        }
     }
 }
