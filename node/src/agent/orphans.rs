@@ -241,7 +241,12 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
             if unstopped == 0 {
                 shared.release_addresses(&sandbox.uid);
             }
-            shared.runtime.remove_pod_sandbox(&sandbox.id).await
+            let removal = shared.runtime.remove_pod_sandbox(&sandbox.id);
+            match found.folders.first().filter(|_| unstopped == 0 && !is_outdated()) {
+                // The removal can take minutes, and can need the space of the volumes. A failed release is repeated below.
+                Some(folder) => tokio::join!(removal, shared.release(folder.pod_uid())).0,
+                None => removal.await,
+            }
         };
         if let Err(error) = removed.await {
             tracing::warn!(pod = sandbox.name, %error, "failed to remove a sandbox without a pod; retrying");

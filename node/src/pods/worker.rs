@@ -341,7 +341,7 @@ impl Worker {
                 return finished;
             }
             // The volumes and the actions before this one can have taken long.
-            if creates(action) && self.is_ending(pod) {
+            if (creates(action) || matches!(action, Action::Remove(_))) && self.is_ending(pod) {
                 return Ok(Outcome::Again);
             }
             // A start can fail without waiting for anything, and a pod can have thousands of containers.
@@ -426,8 +426,7 @@ impl Worker {
             Action::Remove(id) => {
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {
                     // Millions of files take long, which must not delay the stop of the other containers.
-                    let removal = self.remove_container(pod, one);
-                    if self.is_ending(pod) { removal.await? } else { self.unless_ending(removal).await?? }
+                    self.unless_ending(self.remove_container(pod, one)).await??;
                 }
                 self.stopping.remove(id);
                 self.unfinished_hooks.remove(id);

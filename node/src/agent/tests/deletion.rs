@@ -183,3 +183,14 @@ async fn new_pods_wait_while_their_namespace_has_many_unfinished_removals() {
     runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::ZERO));
     until(|| sandboxes(Some("waiting")) == 1).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_crashed_sandbox_of_a_deleted_pod_is_stopped_before_its_removal() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    delete(&mut pod);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inner.crash_sandbox(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+    until(|| runtime.was_called("remove_pod_sandbox")).await;
+    assert!(runtime.was_called("stop_pod_sandbox"));
+}

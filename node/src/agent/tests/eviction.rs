@@ -61,6 +61,23 @@ async fn an_eviction_does_not_wait_for_hooks_and_grace_periods() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_eviction_that_has_interrupted_a_stop_does_not_wait_for_removals() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    let slow = json!({"name": "c", "image": "web", "lifecycle": {"preStop": {"sleep": {"seconds": 500}}}});
+    pod["spec"]["containers"] = json!([slow, {"name": "d", "image": "old"}]);
+    pod["spec"]["terminationGracePeriodSeconds"] = json!(600);
+    run_containers(&runtime, "p", &["c", "d", "d", "d"], "old").await;
+    for old in
+        runtime.inner.list_containers(None).await.unwrap().iter().filter(|one| one.name == "d" && one.attempt < 2)
+    {
+        runtime.inner.stop_container(&old.id, Duration::ZERO).await.unwrap();
+    }
+    runtime.inject("remove_container", Fault::Takes(Duration::from_secs(200)));
+    let time = time_until_eviction(runtime, pod, "Killing").await;
+    assert!(time < Duration::from_secs(120), "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_container_starts_after_an_eviction_has_interrupted_a_stop() {
     let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
     let slow = json!({"name": "c", "image": "web", "lifecycle": {"preStop": {"sleep": {"seconds": 500}}}});
@@ -205,24 +222,26 @@ async fn a_pod_that_has_succeeded_keeps_its_result_if_it_is_evicted_while_its_si
 
 #[tokio::test(start_paused = true)]
 async fn an_eviction_frees_empty_dirs_although_containers_cannot_be_removed() {
-    let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
-    pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
-    pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
-    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-    std::fs::create_dir_all(&empty_dir).unwrap();
-    run_containers(&runtime, "p", &["c"], "web").await;
-    runtime.inject("remove_container", Fault::KeepsFailing);
-    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
-    let (mut options, mut real) = options(folder.path());
-    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
-    options.real = Some(real);
-    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
-    until(|| runtime.was_called("remove_container") && !empty_dir.exists()).await;
+    for fault in [Fault::KeepsFailing, Fault::Hangs] {
+        let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+        pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
+        pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
+        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+        std::fs::create_dir_all(&empty_dir).unwrap();
+        run_containers(&runtime, "p", &["c"], "web").await;
+        runtime.inject("remove_container", fault);
+        let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+        let (mut options, mut real) = options(folder.path());
+        real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {nodefs.available: 1Ei}").unwrap().into();
+        options.real = Some(real);
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| runtime.was_called("remove_container") && !empty_dir.exists()).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_removed() {
-    for is_forced in [false, true] {
+    for (is_forced, fault) in [(false, Fault::KeepsFailing), (true, Fault::KeepsFailing), (false, Fault::Hangs)] {
         let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
         pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
         pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
@@ -230,7 +249,7 @@ async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_remov
         let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
         std::fs::create_dir_all(&empty_dir).unwrap();
         run_containers(&runtime, "p", &["c"], "web").await;
-        runtime.inject("remove_pod_sandbox", Fault::KeepsFailing);
+        runtime.inject("remove_pod_sandbox", fault);
         let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
         let (mut options, mut real) = options(folder.path());
         let thresholds = if is_forced { "{}" } else { "{nodefs.available: 1Ei}" };
@@ -329,4 +348,18 @@ async fn final_status(api: &FakeApi) -> serde_json::Value {
     until(|| api.writes().iter().any(is_final)).await;
     let write = api.writes().into_iter().find(is_final).unwrap();
     write.body["status"].clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_orphan_frees_its_empty_dirs_although_its_sandbox_cannot_be_removed() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
+    std::fs::create_dir_all(&empty_dir).unwrap();
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("remove_pod_sandbox", Fault::Hangs);
+    let (api, supervisor) = (FakeApi::new([("nodes", node())]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime.clone()), Duration::ZERO, &supervisor)
+        .await
+        .unwrap();
+    until(|| !empty_dir.exists()).await;
 }

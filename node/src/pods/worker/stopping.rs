@@ -196,11 +196,12 @@ impl Worker {
     }
 
     /// Removes the sandboxes and folders of a stopped pod, and deletes the pod from the API server.
-    pub(super) async fn finish(&self, pod: &Pod, observed: &Observed) -> Result<Outcome, Failure> {
-        for sandbox in &observed.sandboxes {
-            self.shared.runtime.remove_pod_sandbox(&sandbox.id).await?;
+    pub(super) async fn finish(&mut self, pod: &Pod, observed: &Observed) -> Result<Outcome, Failure> {
+        // A sandbox that ended by itself still has its network devices, which the next pod may get.
+        if !self.has_stopped_sandbox {
+            self.stop_pod(pod, observed, None).await?;
         }
-        self.shared.release(uid(pod)).await?;
+        remove_stopped(&self.shared, uid(pod), observed).await?;
         self.remove_folders(pod).await;
         if is_static(pod) {
             return Ok(Outcome::Gone);
@@ -266,13 +267,21 @@ async fn remove_from_runtime(shared: &Shared, uid: &str) -> Result<(), Failure> 
     for sandbox in &observed.sandboxes {
         runtime.stop_pod_sandbox(&sandbox.id).await?;
     }
-    shared.release_addresses(uid);
-    let mut removed: Result<(), Error> = Ok(());
-    for sandbox in &observed.sandboxes {
-        removed = removed.and(runtime.remove_pod_sandbox(&sandbox.id).await);
-    }
-    // Also after a failure: the runtime may need the space of the volumes.
-    shared.release(uid).await?;
+    remove_stopped(shared, uid, &observed).await
+}
+
+/// Removes the sandboxes of a stopped pod, and releases its resources. Both run concurrently, because the removal can take minutes, and
+/// can need the space of the volumes.
+async fn remove_stopped(shared: &Shared, uid: &str, observed: &Observed) -> Result<(), Failure> {
+    let removal = async {
+        let mut removed: Result<(), Error> = Ok(());
+        for sandbox in &observed.sandboxes {
+            removed = removed.and(shared.runtime.remove_pod_sandbox(&sandbox.id).await);
+        }
+        removed
+    };
+    let (removed, released) = tokio::join!(removal, shared.release(uid));
+    released?;
     Ok(removed?)
 }
 

@@ -102,9 +102,12 @@ impl Worker {
     /// Removes the volumes of a pod that has ended, once. The pod can stay in the API server for days, and its volumes would
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
-        // The runtime may need the space of the volumes to remove a container.
-        let removed = self.remove_containers_if_needed(pod, observed).await;
-        self.release_volumes(pod).await.and(removed)
+        self.volumes = storage::State::default();
+        // Concurrently: the removal of a container can take minutes, and can need the space of the volumes.
+        let (removed, released) =
+            tokio::join!(self.remove_containers_if_needed(pod, observed), self.release_volumes(pod));
+        self.has_removed_volumes = released?;
+        removed
     }
 
     /// Removes the containers and logs of a pod that has ended, under disk pressure or if its namespace is full.
@@ -127,17 +130,13 @@ impl Worker {
         Ok(())
     }
 
-    async fn release_volumes(&mut self, pod: &Pod) -> Result<(), Failure> {
-        let Some(setup) = self.shared.setup.clone().filter(|_| !self.has_removed_volumes) else { return Ok(()) };
-        self.volumes = storage::State::default();
+    /// Returns false if the folder of the volumes is left.
+    async fn release_volumes(&self, pod: &Pod) -> Result<bool, Failure> {
+        let Some(setup) = self.shared.setup.as_ref().filter(|_| !self.has_removed_volumes) else { return Ok(true) };
         self.shared.release(uid(pod)).await?;
-        match setup.remove_volumes(pod).await {
-            Ok(()) => self.has_removed_volumes = true,
-            Err(error) => {
-                tracing::warn!(pod = pod.metadata.name, %error, "failed to remove the volumes of an ended pod; retrying");
-            }
-        }
-        Ok(())
+        let Err(error) = setup.remove_volumes(pod).await else { return Ok(true) };
+        tracing::warn!(pod = pod.metadata.name, %error, "failed to remove the volumes of an ended pod; retrying");
+        Ok(false)
     }
 
     /// Adds the termination messages of ended containers. If a failed container wrote none, this can be the end of its
