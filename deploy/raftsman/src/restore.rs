@@ -79,7 +79,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         attached::write(staging.path(), file)?;
     }
     let mut warnings = Vec::new();
-    if let Some(settings) = settings {
+    if let Some(mut settings) = settings {
+        warnings.extend(settings.protect_original());
         warnings.extend(settings.warning_for(&name));
         warnings.extend(settings.missing_paths(&arguments.data_dir, &files));
         let text = settings.adapted(&arguments.data_dir, &name, initial_cluster)?;
@@ -180,5 +181,28 @@ mod tests {
             let error = super::run(&arguments).unwrap_err().to_string();
             assert_eq!(error.contains("--restore-id"), is_rejected, "{members:?}: {error}");
         }
+    }
+
+    #[test]
+    fn a_copy_of_a_running_server_gets_neither_its_virtual_address_nor_its_node() {
+        let folder = tempfile::tempdir().unwrap();
+        let [old, backup] = ["old", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&old);
+        // No other test takes ports of this address.
+        let api = std::net::TcpListener::bind("127.0.0.83:0").unwrap();
+        let _status = std::os::unix::net::UnixListener::bind(old.join(crate::status::SOCKET)).unwrap();
+        let port = api.local_addr().unwrap().port();
+        let settings = format!("data-dir = {old:?}\nvirtual-address = '127.0.0.83'\nsecure-port = {port}");
+        std::fs::write(old.join(SETTINGS_FILE), settings).unwrap();
+        run(&["backup", "save"], [&backup, &old]);
+        let has_address_and_node = |name: &str| {
+            run(&["restore"], [&backup, &folder.path().join(name)]);
+            let restored = config::Settings::read(&folder.path().join(name).join(SETTINGS_FILE)).unwrap();
+            [restored.virtual_address.is_some(), !restored.no_node]
+        };
+        assert_eq!(has_address_and_node("copy"), [false; 2]);
+        drop(api);
+        std::fs::remove_file(old.join(crate::status::SOCKET)).unwrap();
+        assert_eq!(has_address_and_node("replacement"), [true; 2]);
     }
 }

@@ -375,6 +375,7 @@ impl Settings {
     pub(crate) fn to_toml(&self) -> Result<String> {
         let mut kept = Self { join: None, token: None, ..self.clone() };
         let paths = [
+            &mut kept.data_dir,
             &mut kept.encryption_provider_config,
             &mut kept.authentication_config,
             &mut kept.oidc_ca_file,
@@ -389,7 +390,7 @@ impl Settings {
             &mut kept.image_credential_provider_bin_dir,
         ];
         for path in paths.into_iter().flatten() {
-            // Backups read it from another directory.
+            // Backups and restores read it from another directory.
             *path = std::path::absolute(&path)?;
         }
         toml::to_string(&kept).context("settings that cannot be written as TOML")

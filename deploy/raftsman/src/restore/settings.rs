@@ -1,13 +1,18 @@
 //! The settings of the backed-up server, adapted to the restored one.
 
 use crate::backup::named::Named;
+use crate::{config, local_socket, status};
 use anyhow::{Context, Result};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 use store::backup::AttachedFile;
 use toml::{Table, Value};
 
 /// Settings that differ between the servers of a cluster, and that a restore cannot adapt.
 const OF_ONE_MACHINE: [&str; 5] = ["bind-address", "advertise-address", "node-name", "node-ip", "pod-cidr"];
+/// Time for a connection to an old server. It allows for one lost packet.
+const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// A configuration file in a backup.
 pub(super) struct Settings(Table);
@@ -46,6 +51,43 @@ impl Settings {
             format!("{} = {:?} is missing: {remedy}", named.setting, named.path)
         };
         Named::all(&self.0).into_iter().filter(|named| !named.path.exists()).map(warning).collect()
+    }
+
+    /// If the original server still runs, as in a test of a backup, keeps the restored one from taking its agents and volumes.
+    /// Returns warnings.
+    pub(super) fn protect_original(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let data_dir = self.0.get("data-dir").and_then(Value::as_str).unwrap_or(config::DATA_DIR);
+        let mut is_running = local_socket::is_open(Path::new(data_dir), status::SOCKET);
+        if let Some(address) = self.responding("virtual-address") {
+            is_running = true;
+            self.0.remove("virtual-address");
+            warnings.push(format!(
+                "removed virtual-address = \"{address}\", because a server responds there; add it again only after all old servers \
+                 have stopped"
+            ));
+        }
+        if is_running && self.0.insert("no-node".to_owned(), Value::from(true)) != Some(Value::from(true)) {
+            warnings.push(
+                "set no-node = true, because an old server runs, and restored pods would write to its volumes"
+                    .to_owned(),
+            );
+        }
+        // Only a warning, because a load balancer responds without a server, too.
+        if let Some(address) = self.responding("advertise-address") {
+            warnings.push(format!(
+                "advertise-address = \"{address}\" already responds; if that is an old server, change the setting, or the new \
+                 admin.kubeconfig can lead to the old cluster"
+            ));
+        }
+        warnings
+    }
+
+    /// The address in this setting, if it accepts connections at the port of the API.
+    fn responding(&self, key: &str) -> Option<IpAddr> {
+        let port = self.0.get("secure-port").and_then(|port| u16::try_from(port.as_integer()?).ok());
+        let api = SocketAddr::new(self.0.get(key)?.as_str()?.parse().ok()?, port.unwrap_or(config::SECURE_PORT));
+        TcpStream::connect_timeout(&api, PROBE_MAX).ok().map(|_| api.ip())
     }
 
     /// The settings with a new data directory, name and cluster.
@@ -119,5 +161,23 @@ mod tests {
         let settings = adapted("c", Some("c=https://c:2,d=https://d:2"));
         assert_eq!(settings["listen-peer-urls"].as_str(), Some("https://c:2"));
         assert_eq!(settings["initial-cluster"].as_str(), Some("c=https://c:2,d=https://d:2"));
+    }
+
+    #[test]
+    fn an_original_on_another_machine_is_found_by_its_addresses() {
+        let api = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        for (key, loses_node) in [("virtual-address", true), ("advertise-address", false)] {
+            let text =
+                format!("data-dir = '/old'\n{key} = '127.0.0.1'\nsecure-port = {}", api.local_addr().unwrap().port());
+            let mut settings = Settings::parse(text.as_bytes()).unwrap();
+            assert!(settings.protect_original().concat().contains(key));
+            assert_eq!(settings.0.contains_key("no-node"), loses_node);
+        }
+    }
+
+    #[test]
+    fn a_relative_data_directory_is_saved_as_an_absolute_one() {
+        let text = toml::from_str::<config::Settings>("data-dir = 'd'").unwrap().to_toml().unwrap();
+        assert!(text.contains("data-dir = \"/"), "{text}");
     }
 }
