@@ -68,6 +68,9 @@ impl Save {
         warn_if_unconfirmed(&archive);
         let files = archive.files()?;
         warn_if_keys_are_lacking(&files);
+        if files.iter().any(|file| file.name == SETTINGS_FILE) && !data_dir.join(SETTINGS_FILE).exists() {
+            eprintln!("warning: {} has no {SETTINGS_FILE}: the backup lacks the server's settings", data_dir.display());
+        }
         for named::Named { setting, path } in named::lacking(&files) {
             eprintln!("warning: the backup has no copy of {path:?} (--{setting}): a new machine needs it, too");
         }
@@ -108,12 +111,7 @@ fn save_stopped(data_dir: &Path, target: Target) -> Result<Target> {
     crate::restore::finish(data_dir)?;
     let nested = data_dir.join("store");
     let store_dir = if nested.is_dir() { nested.as_path() } else { data_dir };
-    let mut files = attached::collect(data_dir)?;
-    if nested.is_dir() && files.iter().all(|file| file.name != SETTINGS_FILE) {
-        // Servers of earlier versions did not write this file. A restore recognizes the backup of a server by it.
-        eprintln!("warning: {} has no {SETTINGS_FILE}: the backup lacks the server's settings", data_dir.display());
-        files.push(AttachedFile { name: SETTINGS_FILE.to_owned(), content: Vec::new() });
-    }
+    let files = attached::collect(data_dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (target, _) = runtime.block_on(store::backup::save_stopped(store_dir, files, |_| Ok(target)))?;
     Ok(target)

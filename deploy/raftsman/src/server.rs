@@ -11,6 +11,7 @@ mod elections;
 mod encryption;
 pub(crate) mod etcd;
 mod expiry;
+mod lost_store;
 mod network;
 pub(crate) mod nodes;
 #[cfg(test)]
@@ -29,13 +30,14 @@ use crate::join::server::Admission;
 use crate::pki::Pki;
 use crate::runtimes::{ClientThreads, Runtimes};
 use crate::{backup, files, join, kubeconfig, member, open_files, reencrypt, restore};
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use api::server::Handle;
 use authorities::Authorities;
 use certificates::{Certificates, Running, kubelet_client};
 use clap::Args;
 use daemon::{logs, signals};
 pub(crate) use encryption::Keys;
+use lost_store::{check_lost_store, store_error};
 use stages::Stages;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -95,7 +97,7 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
         return etcd::serve(&config, settings, &stages).await;
     }
     ensure!(!config.data_dir.join(etcd::FOLDER).exists(), "the state of this server is in etcd: give --etcd-servers");
-    let ControlPlane { pki, certificates, authorities, member, api } = tokio::select! {
+    let ControlPlane { pki, certificates, authorities, member, api, backup_source } = tokio::select! {
         biased;
         started = start_control_plane(&config, &stages) => started?,
         // The API server would wait for the store forever.
@@ -103,7 +105,7 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
     };
     let root_ca = certificates.root_ca();
     certificates.keep(Running { api: api.clone(), members: Some(member.members()) }, Some(authorities), &stages.api);
-    backup::regular::start(&config, member.backups(), &stages.clients)?;
+    backup::regular::start(&config, backup_source, member.backups(), &stages.clients)?;
     run_clients(&config, &pki, root_ca, &api, &stages).await?;
     stages.shut_down(&api, &member).await
 }
@@ -137,6 +139,7 @@ struct ControlPlane {
     authorities: Authorities,
     member: store::Member,
     api: Handle,
+    backup_source: backup::attached::Source,
 }
 
 /// Creates keys, starts store and API server, and writes the administrator's kubeconfig.
@@ -154,8 +157,9 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     let member =
         store::start(store_config(config, &pki), &stages.store).await.map_err(|error| store_error(config, error))?;
     save_first_settings(config)?;
+    let backup_source = backup::attached::Source::new(&config.data_dir);
     // Before the API server, which does not start without a quorum.
-    backup::socket::serve(&config.data_dir, member.backups(), &stages.store);
+    backup::socket::serve(backup_source.clone(), member.backups(), &stages.store);
     let admission = Admission::new(config, &pki, member.members(), &stages.api);
     let authorities = Authorities {
         server: config.name.clone(),
@@ -168,7 +172,12 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     let reported_api = status::serve(config, Some(member.overview()), &stages.api);
     let start = Box::pin(async {
         let keys = Keys::open(config, &pki, || member.members().peer_urls().len(), &*member.client()).await?;
-        start_api(config, &pki, &certificates, keys, member.client(), stages).await
+        let fixed_keys = keys.fixed_content();
+        let api = start_api(config, &pki, &certificates, keys, member.client(), stages).await?;
+        if let Some(content) = fixed_keys {
+            backup_source.set_fixed_keys(content);
+        }
+        anyhow::Ok(api)
     });
     let api = tokio::select! {
         started = start => started?,
@@ -176,47 +185,7 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     };
     // The first and only time.
     let _ = reported_api.set(api.clone());
-    Ok(ControlPlane { pki, certificates, authorities, member, api })
-}
-
-/// True if a server has run in the data directory, and nothing is left of its store.
-fn has_lost_store(config: &Config) -> bool {
-    // The first start writes this file last.
-    let has_run = kubeconfig::path(&config.data_dir).exists();
-    let store = config.data_dir.join("store");
-    has_run && !["identity.json", "wal", "state"].iter().any(|name| store.join(name).exists())
-}
-
-/// Rejects a used data directory in which the start would create an empty cluster.
-fn check_lost_store(config: &Config) -> Result<()> {
-    // A server that has joined never creates a cluster. If only some files of the store are lost, the store itself detects that.
-    ensure!(
-        config.has_joined || !has_lost_store(config),
-        "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
-         server, or use `raftsman restore`; to start an empty cluster, delete {}",
-        config.data_dir.join("store").display(),
-        kubeconfig::path(&config.data_dir).display()
-    );
-    Ok(())
-}
-
-/// Adds the remedies if a server that has run before fails to join. The store tries to join only if it lacks `identity.json`.
-fn store_error(config: &Config, error: store::StartError) -> anyhow::Error {
-    if !matches!(error, store::StartError::Join(_)) || !kubeconfig::path(&config.data_dir).exists() {
-        return error.into();
-    }
-    let store = config.data_dir.join("store");
-    let loss = match has_lost_store(config) {
-        true => format!("{} is missing or empty, but a server has run here: mount it or put it back", store.display()),
-        false => format!("{} is missing: put back a copy of it", store.join("identity.json").display()),
-    };
-    anyhow!(
-        "{error}\n{loss}. To join again, run `raftsman member replace {}` on another server (`member add` if it was removed), \
-         delete {} and {}, and start with the new token. If no other server has its store, use `raftsman restore`",
-        config.name,
-        store.display(),
-        config.data_dir.join(join::client::JOINED_FILE).display()
-    )
+    Ok(ControlPlane { pki, certificates, authorities, member, api, backup_source })
 }
 
 async fn start_api(

@@ -173,7 +173,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             paths::link_wal(&data_dir, wal_dir).with_context(|| format!("--wal-dir {}", wal_dir.display()))?;
         }
         let member = store::start(config, &supervisor).await?;
-        crate::backup::socket::serve(&data_dir, member.backups(), &supervisor);
+        crate::backup::socket::serve(crate::backup::attached::Source::new(&data_dir), member.backups(), &supervisor);
         crate::member::socket::serve(&data_dir, member.members(), member.overview(), None, &supervisor);
         for address in member.client_addresses() {
             tracing::info!(%address, "serving clients");

@@ -4,7 +4,8 @@ use super::{SETTINGS_FILE, named};
 use crate::pki::ENCRYPTION_FILE;
 use anyhow::{Context, Result, bail};
 use api_storage::EncryptionConfig;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use store::backup::AttachedFile;
 
 /// First line of `settings.toml` if the server has loaded encryption keys, for which it needs no flag. It is a comment, because the file
@@ -51,6 +52,10 @@ pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
         files.push(read(path, encryption)?);
     }
     files.extend(named::collect(&settings));
+    if data_dir.join("store").is_dir() && files.iter().all(|file| file.name != SETTINGS_FILE) {
+        // The file was lost, or an earlier version did not write it. A restore recognizes the backup of a server by it.
+        files.push(AttachedFile { name: SETTINGS_FILE.to_owned(), content: Vec::new() });
+    }
     Ok(files)
 }
 
@@ -83,10 +88,36 @@ pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
     Ok(())
 }
 
-/// Runs [`collect`] on a thread for blocking work: it waits for a file lock, and can read from another file system.
-pub(super) async fn collect_async(data_dir: &Path) -> Result<Vec<AttachedFile>> {
-    let data_dir = data_dir.to_owned();
-    tokio::task::spawn_blocking(move || collect(&data_dir)).await?
+/// The origin of the files in the backups of a running process.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(super) data_dir: PathBuf,
+    /// The encryption keys in use, if the server reads their file only at its start.
+    fixed_keys: Arc<OnceLock<String>>,
+}
+
+impl Source {
+    pub(crate) fn new(data_dir: &Path) -> Self {
+        Self { data_dir: data_dir.to_owned(), fixed_keys: Arc::default() }
+    }
+
+    pub(crate) fn set_fixed_keys(&self, content: String) {
+        self.fixed_keys.get_or_init(|| content);
+    }
+
+    /// Runs [`collect`] on a thread for blocking work: it waits for a file lock, and can read from another file system.
+    pub(super) async fn collect(&self) -> Result<Vec<AttachedFile>> {
+        let data_dir = self.data_dir.clone();
+        let mut files = tokio::task::spawn_blocking(move || collect(&data_dir)).await??;
+        let Some(keys) = self.fixed_keys.get() else { return Ok(files) };
+        let used = AttachedFile { name: format!("{PKI}/{ENCRYPTION_FILE}"), content: keys.clone().into_bytes() };
+        if !files.contains(&used) {
+            tracing::warn!("the file of --encryption-provider-config has changed; the backup gets the keys in use");
+            files.retain(|file| file.name != used.name);
+            files.push(used);
+        }
+        Ok(files)
+    }
 }
 
 /// The settings as a table, because another version may have written unknown ones. Empty for a store alone.
@@ -236,5 +267,12 @@ mod tests {
         let mode = |name: &str| std::fs::metadata(to.path().join(name)).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode("pki/ca.key"), mode("pki/ca.crt"), mode(SETTINGS_FILE)), (0o600, 0o644, 0o600));
         crate::pki::Pki::open(&to.path().join(PKI)).unwrap();
+    }
+
+    #[test]
+    fn the_keys_of_a_server_without_settings_are_checked() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("store")).unwrap();
+        assert!(check(&collect(folder.path()).unwrap()).unwrap_err().to_string().contains("pki/ca.crt"));
     }
 }

@@ -3,7 +3,7 @@
 //! Failures are only logged and counted. Backups are written slowly, and none is written that would
 //! leave the disk nearly full.
 
-use super::attached;
+use super::attached::{self, Source};
 use super::target::Target;
 use crate::config::{BackupConfig, Config};
 use crate::files;
@@ -27,7 +27,9 @@ const BYTES_PER_SECOND_MAX: u64 = 32 << 20;
 /// A backup leaves a tenth of the disk free, but at least and at most this much. The lower limit is above the one at which
 /// the store rejects writes (`store::config`).
 const RESERVE_BYTES: RangeInclusive<u64> = 1 << 30..=2 << 30;
-const EXTENSION: &str = "backup";
+const EXTENSION: &str = ".backup";
+/// File in the data directory with the random ID in the names of its backups. It is not restored.
+const ID_FILE: &str = "backup-id";
 /// Labels that take the place of the time in the names of failed backups.
 const UNCONFIRMED: &str = "unconfirmed";
 const MISSING_KEYS: &str = "missing-keys";
@@ -42,14 +44,14 @@ struct Metrics {
 }
 
 /// Starts the task, unless backups are turned off.
-pub(crate) fn start(config: &Config, backups: Backups, supervisor: &Supervisor) -> Result<()> {
+pub(crate) fn start(config: &Config, source: Source, backups: Backups, supervisor: &Supervisor) -> Result<()> {
     let settings = config.backups.clone();
     if settings.interval.is_zero() {
         return Ok(());
     }
     let metrics = Metrics::new()?;
-    let files = Files { dir: settings.dir.clone(), server: config.name.clone() };
-    let (data_dir, token) = (config.data_dir.clone(), supervisor.token().clone());
+    let files = Files::of(config);
+    let token = supervisor.token().clone();
     supervisor.spawn(REGULAR, async move {
         let mut delay = FIRST_DELAY.min(settings.interval);
         loop {
@@ -66,7 +68,7 @@ pub(crate) fn start(config: &Config, backups: Backups, supervisor: &Supervisor) 
             if !delay.is_zero() {
                 continue;
             }
-            delay = match token.run_until_cancelled(files.add(&settings, &data_dir, &backups)).await {
+            delay = match token.run_until_cancelled(files.add(&settings, &source, &backups)).await {
                 None => return Ok(()),
                 Some(Ok(written)) => until_due(written, Timestamp::now(), settings.interval),
                 Some(Err(error)) => {
@@ -91,9 +93,23 @@ fn until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Duration 
 struct Files {
     dir: PathBuf,
     server: String,
+    /// The part of a name after the time.
+    suffix: String,
 }
 
 impl Files {
+    /// Outside of the data directory, the names contain an ID. A server of another cluster, or a restored copy of this one, can have the
+    /// same name and directory. It must not count or remove these files.
+    fn of(config: &Config) -> Self {
+        let dir = config.backups.dir.clone();
+        let suffix = if dir.starts_with(&config.data_dir) {
+            EXTENSION.to_owned()
+        } else {
+            format!("-{:08x}{EXTENSION}", read_or_create_id(&config.data_dir.join(ID_FILE)))
+        };
+        Self { dir, server: config.name.clone(), suffix }
+    }
+
     /// Runs `work` on a thread for blocking work. The directory can be on a network file system, where any call can hang.
     async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(Self) -> T + Send + 'static) -> Result<T, JoinError> {
         let files = self.clone();
@@ -118,11 +134,11 @@ impl Files {
     }
 
     fn name(&self, time: Timestamp) -> String {
-        format!("{}-{}.{EXTENSION}", self.server, time.strftime(TIME_FORMAT))
+        format!("{}-{}{}", self.server, time.strftime(TIME_FORMAT), self.suffix)
     }
 
     fn time(&self, name: &str) -> Option<Timestamp> {
-        let text = name.strip_prefix(&self.server)?.strip_prefix('-')?.strip_suffix(EXTENSION)?.strip_suffix('.')?;
+        let text = name.strip_prefix(&self.server)?.strip_prefix('-')?.strip_suffix(&self.suffix)?;
         let time = jiff::civil::DateTime::strptime(TIME_FORMAT, text).ok()?;
         time.to_zoned(jiff::tz::TimeZone::UTC).ok().map(|time| time.timestamp())
     }
@@ -132,13 +148,13 @@ impl Files {
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
     /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. A backup that lacks keys
     /// is a failure, too, because older ones may have their only copies. It has a name of its own, so it replaces none that has keys.
-    async fn add(&self, settings: &BackupConfig, data_dir: &Path, backups: &Backups) -> Result<Timestamp> {
+    async fn add(&self, settings: &BackupConfig, source: &Source, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
         self.blocking(|files| files.remove_parts()).await??;
-        let time = Timestamp::now();
+        let (time, count) = (Timestamp::now(), settings.count);
         let path = self.dir.join(self.name(time));
-        let attached = attached::collect_async(data_dir).await?;
+        let attached = source.collect().await?;
         let has_keys = attached::check(&attached);
         let (dir, file) = (self.dir.clone(), path.clone());
         let open = move |bytes| {
@@ -157,8 +173,8 @@ impl Files {
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
-        let count = settings.count;
-        self.blocking(move |files| files.keep_newest(count, Timestamp::now())).await??;
+        // The clock may have been set back meanwhile.
+        self.blocking(move |files| files.keep_newest(count, time.max(Timestamp::now()))).await??;
         for label in [UNCONFIRMED, MISSING_KEYS] {
             self.blocking(move |files| files.remove_failed(label)).await??;
         }
@@ -166,7 +182,7 @@ impl Files {
     }
 
     fn failed(&self, label: &str) -> PathBuf {
-        self.dir.join(format!("{}-{label}.{EXTENSION}", self.server))
+        self.dir.join(format!("{}-{label}{}", self.server, self.suffix))
     }
 
     fn remove_failed(&self, label: &str) -> Result<()> {
@@ -199,6 +215,18 @@ impl Files {
         }
         Ok(())
     }
+}
+
+/// Does not fail, because a server must be able to start on a full disk.
+fn read_or_create_id(path: &Path) -> u32 {
+    if let Some(id) = fs::read_to_string(path).ok().and_then(|text| u32::from_str_radix(text.trim(), 16).ok()) {
+        return id;
+    }
+    let id = rand::random();
+    if let Err(error) = files::write_private(path, format!("{id:08x}\n").as_bytes()) {
+        tracing::warn!("after a restart, the server will not remove the backups of this run: {error:#}");
+    }
+    id
 }
 
 fn check_space(dir: &Path, bytes: u64) -> Result<()> {
@@ -238,6 +266,10 @@ impl Metrics {
 mod tests {
     use super::*;
 
+    fn files_in(dir: &Path, server: &str) -> Files {
+        Files { dir: dir.to_owned(), server: server.to_owned(), suffix: EXTENSION.to_owned() }
+    }
+
     fn time(text: &str) -> Timestamp {
         text.parse().unwrap()
     }
@@ -249,9 +281,9 @@ mod tests {
         let settings = format!("data-dir = {:?}\nbackup-interval = \"1s\"\nbackup-count = 2", folder.path());
         let config = toml::from_str::<crate::config::Settings>(&settings).unwrap().resolve().unwrap();
         let supervisor = Supervisor::new();
-        let member = store::start(store::Config::single(folder.path().join("store")), &supervisor).await.unwrap();
-        start(&config, member.backups(), &supervisor).unwrap();
-        let files = Files { dir: config.backups.dir.clone(), server: config.name.clone() };
+        let member = store::start(store::Config::single(folder.path().join("member")), &supervisor).await.unwrap();
+        start(&config, Source::new(folder.path()), member.backups(), &supervisor).unwrap();
+        let files = Files::of(&config);
         let mut seen = std::collections::BTreeSet::new();
         let three_backups = async {
             while seen.len() < 3 {
@@ -274,7 +306,7 @@ mod tests {
     async fn a_backup_without_a_quorum_is_a_failure_and_replaces_no_confirmed_one() {
         let folder = tempfile::tempdir().unwrap();
         let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
-        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let files = files_in(&settings.dir, "a");
         let supervisor = Supervisor::new();
         let healthy = store::start(store::Config::single(folder.path().join("healthy")), &supervisor).await.unwrap();
         let one_of_two = store::Config {
@@ -283,16 +315,16 @@ mod tests {
             ..store::Config::single(folder.path().join("cut-off"))
         };
         let cut_off = store::start(one_of_two, &supervisor).await.unwrap();
-        files.add(&settings, folder.path(), &healthy.backups()).await.unwrap();
+        files.add(&settings, &Source::new(folder.path()), &healthy.backups()).await.unwrap();
         let confirmed = files.list().unwrap();
 
-        let error = files.add(&settings, folder.path(), &cut_off.backups()).await.unwrap_err();
+        let error = files.add(&settings, &Source::new(folder.path()), &cut_off.backups()).await.unwrap_err();
         assert!(error.to_string().contains("no quorum"), "{error:#}");
         assert_eq!(files.list().unwrap(), confirmed, "the time of the last success is read from this list");
         let unconfirmed = settings.dir.join("a-unconfirmed.backup");
         assert!(!store::backup::Archive::open(&unconfirmed).unwrap().manifest().unwrap().is_complete);
 
-        files.add(&settings, folder.path(), &healthy.backups()).await.unwrap();
+        files.add(&settings, &Source::new(folder.path()), &healthy.backups()).await.unwrap();
         assert!(!unconfirmed.exists());
         cut_off.shut_down().await;
         healthy.shut_down().await;
@@ -302,23 +334,23 @@ mod tests {
     async fn a_backup_without_keys_is_a_failure_and_replaces_no_complete_one() {
         let folder = tempfile::tempdir().unwrap();
         let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
-        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let files = files_in(&settings.dir, "a");
         let supervisor = Supervisor::new();
-        let member = store::start(store::Config::single(folder.path().join("store")), &supervisor).await.unwrap();
+        let member = store::start(store::Config::single(folder.path().join("member")), &supervisor).await.unwrap();
         fs::write(folder.path().join(crate::backup::SETTINGS_FILE), "").unwrap();
         crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
-        files.add(&settings, folder.path(), &member.backups()).await.unwrap();
+        files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap();
         let complete = files.list().unwrap();
 
         fs::remove_dir_all(folder.path().join("pki")).unwrap();
-        let error = files.add(&settings, folder.path(), &member.backups()).await.unwrap_err();
+        let error = files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
         assert!(error.to_string().contains("pki/ca.crt"), "{error:#}");
         assert_eq!(files.list().unwrap(), complete);
         let without_keys = settings.dir.join("a-missing-keys.backup");
         assert!(without_keys.is_file() && !files.failed(UNCONFIRMED).exists());
 
         crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
-        files.add(&settings, folder.path(), &member.backups()).await.unwrap();
+        files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap();
         assert!(!without_keys.exists());
         member.shut_down().await;
     }
@@ -327,18 +359,18 @@ mod tests {
     fn the_backup_directory_is_prepared_on_a_thread_for_blocking_work() {
         let folder = tempfile::tempdir().unwrap();
         let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
-        let files = Files { dir: settings.dir.clone(), server: "a".to_owned() };
+        let files = files_in(&settings.dir, "a");
         let (consensus, supervisor) = (crate::runtimes::one().unwrap(), Supervisor::new());
-        let config = store::Config::single(folder.path().join("store"));
+        let config = store::Config::single(folder.path().join("member"));
         let member = consensus.block_on(store::start(config, &supervisor)).unwrap();
-        let backups = member.backups();
+        let (backups, source) = (member.backups(), Source::new(folder.path()));
 
         let clients =
             tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         let _busy = clients.spawn_blocking(move || released.recv());
         clients.block_on(async {
-            let mut added = Box::pin(files.add(&settings, folder.path(), &backups));
+            let mut added = Box::pin(files.add(&settings, &source, &backups));
             assert!(futures::FutureExt::now_or_never(&mut added).is_none());
             assert!(!settings.dir.exists(), "the only thread for blocking work is busy");
             drop(release);
@@ -350,7 +382,7 @@ mod tests {
     #[test]
     fn only_the_oldest_backups_of_this_server_are_removed() {
         let folder = tempfile::tempdir().unwrap();
-        let files = |server: &str| Files { dir: folder.path().to_owned(), server: server.to_owned() };
+        let files = |server: &str| files_in(folder.path(), server);
         let (own, other) = (files("a"), files("a-b"));
         let days = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"];
         for name in days.iter().flat_map(|day| [own.name(time(day)), other.name(time(day))]) {
@@ -369,7 +401,7 @@ mod tests {
     #[test]
     fn a_new_backup_is_kept_after_the_clock_was_set_back() {
         let folder = tempfile::tempdir().unwrap();
-        let files = Files { dir: folder.path().to_owned(), server: "a".to_owned() };
+        let files = files_in(folder.path(), "a");
         let [new, future, later] = ["2026-01-01T00:00:00Z", "2030-01-01T00:00:00Z", "2030-01-02T00:00:00Z"].map(time);
         for time in [new, future, later] {
             fs::write(folder.path().join(files.name(time)), "").unwrap();
@@ -402,11 +434,26 @@ mod tests {
     #[test]
     fn a_backup_from_the_future_is_not_the_last_success() {
         let folder = tempfile::tempdir().unwrap();
-        let files = Files { dir: folder.path().to_owned(), server: "a".to_owned() };
+        let files = files_in(folder.path(), "a");
         let [past, now, future] = ["2026-01-01T00:00:00Z", "2026-01-09T00:00:00Z", "2027-01-01T00:00:00Z"].map(time);
         for (time, newest) in [(future, None), (past, Some(past)), (now, Some(now))] {
             fs::write(folder.path().join(files.name(time)), "").unwrap();
             assert_eq!(files.newest(now), newest);
         }
+    }
+
+    #[test]
+    fn servers_of_the_same_name_can_share_a_directory() {
+        let (shared, data_dirs) = (tempfile::tempdir().unwrap(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+        let [first, other, restarted] = [0, 1, 0].map(|index| {
+            let settings = format!("data-dir = {:?}\nbackup-dir = {:?}", data_dirs[index].path(), shared.path());
+            Files::of(&toml::from_str::<crate::config::Settings>(&settings).unwrap().resolve().unwrap())
+        });
+        let now = time("2026-01-01T00:00:00Z");
+        fs::write(shared.path().join(first.name(now)), "").unwrap();
+        assert_eq!(other.newest(now), None);
+        other.keep_newest(0, now).unwrap();
+        assert_eq!(restarted.newest(now), Some(now));
+        assert_ne!(first.failed(UNCONFIRMED), other.failed(UNCONFIRMED));
     }
 }

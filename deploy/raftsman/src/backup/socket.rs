@@ -3,7 +3,7 @@
 //!
 //! A connection requests a backup. The response begins with one line, `backup BYTES` or `error REASON`; the bytes follow.
 
-use super::attached;
+use super::attached::Source;
 use crate::local_socket;
 use anyhow::{Context, Result, bail};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -29,32 +29,32 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 const SOCKET: TaskKind = TaskKind { name: "backup socket", on_error: OnError::Log };
 
 /// Serves backups of a running member until the shutdown, one after another.
-pub(crate) fn serve(data_dir: &Path, backups: Backups, supervisor: &Supervisor) {
-    let listener = match local_socket::bind(data_dir, FILE, crate::files::PRIVATE_FILE_MODE) {
+pub(crate) fn serve(source: Source, backups: Backups, supervisor: &Supervisor) {
+    let listener = match local_socket::bind(&source.data_dir, FILE, crate::files::PRIVATE_FILE_MODE) {
         Ok(listener) => listener,
         Err(error) => {
             tracing::warn!(%error, "failed to open the backup socket: `raftsman backup save` needs a stopped server");
             return;
         }
     };
-    let (data_dir, token) = (data_dir.to_owned(), supervisor.token().clone());
+    let token = supervisor.token().clone();
     supervisor.spawn(SOCKET, async move {
         let served = async {
             loop {
-                if let Err(error) = serve_next(&listener, &data_dir, &backups).await {
+                if let Err(error) = serve_next(&listener, &source, &backups).await {
                     tracing::warn!("a backup failed: {error:#}");
                 }
             }
         };
         token.run_until_cancelled(served).await;
         // The next start removes it otherwise.
-        let _ = fs::remove_file(data_dir.join(FILE));
+        let _ = fs::remove_file(source.data_dir.join(FILE));
         Ok::<(), Infallible>(())
     });
 }
 
 /// Waits for a client and sends it a backup.
-async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups) -> Result<()> {
+async fn serve_next(listener: &UnixListener, source: &Source, backups: &Backups) -> Result<()> {
     let client = match listener.accept().await {
         Ok((client, _)) => client,
         Err(error) => {
@@ -68,7 +68,7 @@ async fn serve_next(listener: &UnixListener, data_dir: &Path, backups: &Backups)
     client.set_write_timeout(Some(WRITE_TIMEOUT))?;
     let reports = client.try_clone()?;
     let saved = async {
-        let files = attached::collect_async(data_dir).await?;
+        let files = source.collect().await?;
         let open = move |bytes| {
             let mut client = client;
             writeln!(client, "backup {bytes}")?;

@@ -319,7 +319,7 @@ mod tests {
         crate::files::claim_data_dir(&config.data_dir)?;
         Pki::create(&config.data_dir.join("pki"))?.expire_authorities();
         let stages = Stages::default();
-        let ControlPlane { pki, mut certificates, authorities, member, api } =
+        let ControlPlane { pki, mut certificates, authorities, member, api, .. } =
             start_control_plane(&config, &stages).await?;
         let running = Running { api: api.clone(), members: Some(member.members()) };
         let accepted = || [pki.accepts("store-ca", "default.store"), pki.accepts("ca", "admin")];

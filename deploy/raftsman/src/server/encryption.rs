@@ -69,6 +69,11 @@ impl Keys {
         self.file.is_some()
     }
 
+    /// The content of a file that is read only once.
+    pub(super) fn fixed_content(&self) -> Option<String> {
+        self.content.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|_| !self.is_reloaded)
+    }
+
     pub(super) fn encryption(&self) -> Arc<Encryption> {
         Arc::clone(&self.encryption)
     }
@@ -469,5 +474,21 @@ mod tests {
         let outcome = reencrypt().await.unwrap();
         stages.shut_down(&api, &member).await.unwrap();
         assert!(outcome.unwrap_err().to_string().contains("restart"));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_has_the_keys_in_use_after_their_file_has_changed() {
+        let (folder, stages, used) = (tempfile::tempdir().unwrap(), Stages::default(), generate());
+        let [file, backup] = ["keys.yaml", "backup"].map(|name| folder.path().join(name));
+        files::write_private(&file, used.as_bytes()).unwrap();
+        let mut config = config(&folder.path().join("data"));
+        config.encryption.file = Some(file.clone());
+        config.settings_toml = format!("encryption-provider-config = {file:?}");
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        files::write_private(&file, generate().as_bytes()).unwrap();
+        let saved = tokio::task::spawn_blocking(move || crate::backup::save(&config.data_dir, &backup)).await.unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        let keys = saved.unwrap().files().unwrap().into_iter().find(|file| file.name == "pki/encryption.yaml");
+        assert_eq!(String::from_utf8(keys.unwrap().content).unwrap(), used);
     }
 }

@@ -232,3 +232,16 @@ async fn a_failed_start_with_etcd_keeps_the_settings() {
     assert!(format!("{error:#}").contains(&missing.display().to_string()), "{error:#}");
     assert_eq!(std::fs::read_to_string(data_dir.join("settings.toml")).expect("settings"), "# last");
 }
+
+#[test]
+fn no_empty_cluster_begins_beside_pods_backups_or_a_standalone_store() {
+    let is_rejected = ["node/pods/uid", "backups/a.backup", "identity.json", "images/a.tar"].map(|name| {
+        let folder = tempfile::tempdir().unwrap();
+        let (config, path) = (config(folder.path()), folder.path().join(name));
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        super::check_lost_store(&config).expect("empty folders are allowed");
+        std::fs::write(path, "").unwrap();
+        super::check_lost_store(&config).is_err()
+    });
+    assert_eq!(is_rejected, [true, true, true, false]);
+}

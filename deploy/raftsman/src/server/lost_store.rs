@@ -1,0 +1,63 @@
+//! Keeps a server that has lost its store from beginning an empty cluster, which would remove all pods and, in time, all backups.
+
+use crate::config::Config;
+use crate::{join, kubeconfig};
+use anyhow::{Result, anyhow, ensure};
+use std::path::{Path, PathBuf};
+
+/// The file and the folders that show that a server has run here. The preparation of a restore leaves only the folders.
+fn traces(data_dir: &Path) -> Vec<PathBuf> {
+    // The first start writes this file last.
+    let file = Some(kubeconfig::path(data_dir)).filter(|file| file.exists());
+    let has_entries = |folder: &PathBuf| {
+        folder.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found"))
+    };
+    let folders = ["node/pods", "backups"].map(|name| data_dir.join(name));
+    file.into_iter().chain(folders.into_iter().filter(has_entries)).collect()
+}
+
+fn has_store(config: &Config) -> bool {
+    ["identity.json", "wal", "state"].iter().any(|name| config.data_dir.join("store").join(name).exists())
+}
+
+/// Rejects a used data directory in which the start would create an empty cluster.
+pub(super) fn check_lost_store(config: &Config) -> Result<()> {
+    // A server that has joined never creates a cluster. If only some files of the store are lost, the store itself detects that.
+    if config.has_joined || has_store(config) {
+        return Ok(());
+    }
+    ensure!(
+        !config.data_dir.join("identity.json").exists(),
+        "{} is the directory of a store without a server, as after the restore of an etcd snapshot: start it with `raftsman store`, \
+         or see `raftsman import --help`",
+        config.data_dir.display()
+    );
+    let traces: Vec<String> = traces(&config.data_dir).iter().map(|path| path.display().to_string()).collect();
+    ensure!(
+        traces.is_empty(),
+        "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
+         server, or use `raftsman restore`; to start an empty cluster, run `raftsman stop-containers` and move these away: {}",
+        config.data_dir.join("store").display(),
+        traces.join(" ")
+    );
+    Ok(())
+}
+
+/// Adds the remedies if a server that has run before fails to join. The store tries to join only if it lacks `identity.json`.
+pub(super) fn store_error(config: &Config, error: store::StartError) -> anyhow::Error {
+    if !matches!(error, store::StartError::Join(_)) || !kubeconfig::path(&config.data_dir).exists() {
+        return error.into();
+    }
+    let store = config.data_dir.join("store");
+    let loss = match has_store(config) {
+        false => format!("{} is missing or empty, but a server has run here: mount it or put it back", store.display()),
+        true => format!("{} is missing: put back a copy of it", store.join("identity.json").display()),
+    };
+    anyhow!(
+        "{error}\n{loss}. To join again, run `raftsman member replace {}` on another server (`member add` if it was removed), \
+         delete {} and {}, and start with the new token. If no other server has its store, use `raftsman restore`",
+        config.name,
+        store.display(),
+        config.data_dir.join(join::client::JOINED_FILE).display()
+    )
+}
