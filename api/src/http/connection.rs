@@ -272,12 +272,12 @@ async fn drive(
                 connection.as_mut().finish();
             }
             () = tokio::time::sleep(Duration::from_secs(CHECK_SECONDS)) => match verdict(usage) {
-                Verdict::Keep => {}
-                Verdict::Finish if finishing => {}
-                Verdict::Finish => {
+                Verdict::Finish if !finishing => {
                     finishing = true;
                     connection.as_mut().finish();
                 }
+                // Detect a lost client: nothing reads the socket while a backend is blocked or hyper has buffered the next request.
+                Verdict::Keep | Verdict::Finish => output.inspect(|io| io.get_ref().socket().check_connected())?,
                 Verdict::End(reason) => {
                     tracing::debug!(peer = %peer.address, reason, "closing the connection");
                     return Ok(());

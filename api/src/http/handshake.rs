@@ -34,6 +34,10 @@ pub(super) struct Socket {
 }
 
 impl Socket {
+    pub(super) fn check_connected(&self) -> io::Result<()> {
+        daemon::keepalive::check_connected(self.tcp.get_ref())
+    }
+
     /// Exempts `system:masters` from the limit of unsent data.
     fn adapt_to_user(&mut self) -> io::Result<()> {
         let usage = self.usage_until_authenticated.take_if(|usage| usage.user().is_some());

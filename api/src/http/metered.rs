@@ -22,6 +22,10 @@ impl<I> Metered<I> {
         Self { io, usage, is_blocked: false, counters: is_http2.then(FrameCounters::default) }
     }
 
+    pub(super) fn get_ref(&self) -> &I {
+        &self.io
+    }
+
     fn received(&mut self, input: &[u8]) -> io::Result<()> {
         if !self.usage.received(input.len()) {
             return Err(io::Error::other("the client sent too much without authentication"));

@@ -38,6 +38,10 @@ impl<I> Records<I> {
         Self { tls, waits_for_flush, large_buffers: &LARGE_BUFFERS, large_buffer: None, is_behind: false }
     }
 
+    pub(super) fn socket(&self) -> &I {
+        self.tls.get_ref().get_ref().0
+    }
+
     /// Encrypts as many bytes as fit into the buffer, and returns their number.
     fn buffer(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let is_large = self.large_buffer.is_some() && !self.is_behind;

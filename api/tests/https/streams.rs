@@ -8,6 +8,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use futures::{SinkExt, StreamExt};
 use http::Method;
 use serde_json::{Value, json};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -226,4 +227,29 @@ async fn a_backend_cannot_configure_the_origin_of_the_api_in_a_browser() {
         ["service-worker-allowed", "alt-svc", "x-other"].map(|name| headers.contains_key(name)),
         [false, false, true]
     );
+}
+
+#[tokio::test]
+async fn a_silent_request_ends_when_a_client_with_further_input_is_gone() {
+    let server = server().await;
+    server.grant("jane", &["watch"], "replicationcontrollers", &[]).await;
+    let (jane, mut admin) = (server.ca.client("jane", "dev"), server.admin().await);
+    let mut client = server.dial(Some(&jane)).tls(server.address).await.expect("TLS");
+    // The metric is shared by all tests, and no other one watches this resource.
+    let request = format!("GET {DEFAULT}/replicationcontrollers?watch=1 HTTP/1.1\r\nHost: localhost\r\n\r\nX");
+    client.write_all(request.as_bytes()).await.unwrap();
+    assert!(read_head(&mut client).await.unwrap().starts_with("HTTP/1.1 200"));
+    let is_gauge =
+        |line: &&str| line.starts_with("apiserver_longrunning_requests") && line.contains("replicationcontrollers");
+    let mut is_running =
+        async || admin.get("/metrics").await.text.lines().filter(is_gauge).any(|line| !line.ends_with(" 0"));
+    assert!(is_running().await);
+    socket2::SockRef::from(client.get_ref().0).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(client);
+    let ended = async {
+        while is_running().await {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(90), ended).await.expect("the watch ends");
 }

@@ -79,6 +79,10 @@ impl<I: AsyncWrite + Unpin> Gathered<I> {
         self.0.lock().bytes_until_pause = Some(bytes);
     }
 
+    pub fn inspect<T>(&self, read: impl FnOnce(&I) -> T) -> T {
+        read(&self.0.lock().io)
+    }
+
     fn begin_turn(&self) {
         let mut output = self.0.lock();
         (output.input_bytes_left, output.bytes_until_pause) = (INPUT_BYTES_MAX, None);

@@ -24,3 +24,11 @@ pub fn enable(socket: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepcnt(socket, PROBES_MAX)?;
     Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
+
+/// Checks a connection without reading from it. `take_error` would also return temporary ICMP errors.
+///
+/// # Errors
+/// It was reset, has timed out, or both sides have closed it.
+pub fn check_connected(socket: &TcpStream) -> io::Result<()> {
+    socket.peer_addr().map(drop)
+}

@@ -20,6 +20,10 @@ impl<S> Bounded<S> {
         Self { tls, is_full: false }
     }
 
+    pub fn get_ref(&self) -> &S {
+        &self.tls
+    }
+
     /// The TLS stream. Wait for [`Self::poll_ready`] before writing to it directly.
     pub fn get_mut(&mut self) -> &mut S {
         &mut self.tls

@@ -55,8 +55,7 @@ impl AsyncWrite for ClientSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.checks.poll_tick(context).is_ready() {
-            // Fails after a reset or a timeout. `take_error` would also return temporary ICMP errors.
-            self.socket.peer_addr()?;
+            daemon::keepalive::check_connected(&self.socket)?;
         }
         Pin::new(&mut self.socket).poll_flush(context)
     }
