@@ -45,9 +45,15 @@ impl Remote {
             return Err("the current context has no server with an https URL".to_owned());
         }
         let mut read = |file: &str| files.read(&path.with_file_name(file));
+        let authorities = file_or_data(cluster, "certificate-authority", &mut read)?;
+        let file = str_or_empty(cluster, &["certificate-authority"]);
+        if authorities.is_empty() && !file.is_empty() {
+            // An empty bundle would select the CAs of the machine.
+            return Err(format!("certificate-authority: {file} is empty"));
+        }
         let client = Client::of(&json!({
             "url": cluster["server"],
-            "caBundle": STANDARD.encode(file_or_data(cluster, "certificate-authority", &mut read)?),
+            "caBundle": STANDARD.encode(authorities),
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
         Ok(Self::of(client.with_credentials(&Credentials::of_user(user, &mut read)?)))

@@ -512,3 +512,12 @@ async fn one_failed_call_does_not_skip_the_denial_of_an_authorization_webhook() 
         assert!(authorizer.decide(&Attributes::on_object(&user, "get", "", "secrets", "a")).await.denied, "{kind}");
     }
 }
+
+#[tokio::test]
+async fn an_empty_ca_file_does_not_select_the_cas_of_the_machine() {
+    let (folder, server) = (TempDir::new().unwrap(), Server::start(|_, _| json!({})).await);
+    let settings = Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() };
+    std::fs::write(folder.path().join("ca.pem"), "").unwrap();
+    let error = authorization::read(&settings, &mut Files::default()).err().expect("an error");
+    assert!(error.contains("ca.pem is empty"), "{error}");
+}
