@@ -89,6 +89,22 @@ pub enum DecodeError {
     TooLarge,
 }
 
+impl DecodeError {
+    /// The error for a body that is not an object. kube-apiserver first decodes the kind into a struct of two fields.
+    pub fn not_an_object(value: &Value) -> Self {
+        let found = match value {
+            Value::Array(_) => "array",
+            Value::Bool(_) => "bool",
+            Value::Number(_) => "number",
+            _ => "string",
+        };
+        Self::Json(format!(
+            "json: cannot unmarshal {found} into Go value of type struct {{ APIVersion string \
+             \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }}"
+        ))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
     /// The JSON value. For a duplicate field it has the last value.

@@ -75,6 +75,9 @@ impl Call<'_> {
 
 /// Checks the types of fields. kube-apiserver decodes options into a struct, which accepts no other types.
 fn check_types(options: &Value) -> Result<(), Status> {
+    if !options.is_object() && !options.is_null() {
+        return Err(Status::bad_request(codec::DecodeError::not_an_object(options).to_string()));
+    }
     let schema = Schema::built_in();
     match schema.kind("", "v1", "DeleteOptions") {
         Some(definition) if options.is_object() => {

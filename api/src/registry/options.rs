@@ -124,7 +124,8 @@ impl DeleteOptions {
             orphan_dependents: body["orphanDependents"].as_bool(),
             ..Self::default()
         };
-        let dry_run: Vec<&str> = body["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let dry_run: Vec<&str> =
+            body["dryRun"].as_array().into_iter().flatten().map(|item| item.as_str().unwrap_or_default()).collect();
         options.finish(body["propagationPolicy"].as_str(), &dry_run)
     }
 

@@ -83,7 +83,7 @@ fn decode_text(
 ) -> Result<Body, Status> {
     let mut decoded = codec::decode(format, body).map_err(|error| undecodable(&error, expected, body))?;
     if !decoded.value.is_object() && !decoded.value.is_null() {
-        return Err(Status::bad_request(not_an_object(&decoded.value, expected, body)));
+        return Err(undecodable(&DecodeError::not_an_object(&decoded.value), expected, body));
     }
     check_type_meta(&decoded.value).map_err(|error| undecodable(&error, expected, body))?;
     if schema.structure().is_some() && meta::kind(&decoded.value).is_empty() {
@@ -136,7 +136,7 @@ fn decode_ordered(
         other => other,
     };
     if !object.is_object() {
-        return Err(Status::bad_request(not_an_object(&object, expected, object.to_string().as_bytes())));
+        return Err(undecodable(&DecodeError::not_an_object(&object), expected, object.to_string().as_bytes()));
     }
     if schema.structure().is_some() && !["", &expected.kind].contains(&meta::kind(&object)) {
         let kind = meta::kind(&object);
@@ -306,19 +306,4 @@ fn check_type_meta(value: &Value) -> Result<(), DecodeError> {
         }
     }
     GroupVersion::parse(meta::api_version(value)).map(drop).map_err(DecodeError::Kind)
-}
-
-/// The message for JSON that is not an object. kube-apiserver first decodes the kind into a struct of two fields.
-fn not_an_object(value: &Value, expected: &GroupVersionKind, body: &[u8]) -> String {
-    let found = match value {
-        Value::Array(_) => "array",
-        Value::Bool(_) => "bool",
-        Value::Number(_) => "number",
-        _ => "string",
-    };
-    let error = format!(
-        "json: cannot unmarshal {found} into Go value of type struct {{ APIVersion string \
-         \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }}"
-    );
-    codec::unrecognized(&expected.kind, &codec::DecodeError::Json(error), body)
 }

@@ -79,6 +79,7 @@ async fn a_node_leaves_a_part_of_the_limit_for_a_decoded_pod_to_controllers() {
     for key in ["containerStatuses", "initContainerStatuses"] {
         assert_eq!(set_status(&server, &path, json!({key: statuses})).await, 200);
     }
+    // `DECODED_BYTES_MAX` plus `RESERVE_BYTES`.
     let left = (40 << 20) - api_machinery::codec::memory_bytes(&server.get(&path).await.expect(200));
     let nearly_full = json!({"message": "x".repeat(left - 1024)});
     assert_eq!(set_status(&server, &path, nearly_full.clone()).await, 413);

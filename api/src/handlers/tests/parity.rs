@@ -412,3 +412,14 @@ async fn ipv6_addresses_that_are_not_canonical_cause_warnings() {
         assert!(reply.warnings.contains(&warning), "{reply:?}");
     }
 }
+
+#[tokio::test]
+async fn malformed_options_of_a_dry_run_delete_nothing() {
+    let (server, options, mut codes) = (Server::start().await, json!({"dryRun": ["All"]}), Vec::new());
+    for (name, body) in [("a", json!(options.to_string())), ("b", json!([options])), ("c", json!({"dryRun": [null]}))] {
+        let path = format!("{MAPS}/{name}");
+        server.post(MAPS, &map(name)).await.expect(201);
+        codes.push([server.delete_with(&path, &body).await.code, server.get(&path).await.code]);
+    }
+    assert_eq!(codes, [[400, 200], [400, 200], [422, 200]]);
+}
