@@ -56,7 +56,7 @@ pub(super) async fn reconcile(client: &Client, csr: &CertificateSigningRequest) 
 }
 
 /// Reserves a name by creating the node's Lease, which only one of several machines can do. The kubelet makes its Node the
-/// owner, so that deleting the Node releases the name. Returns true if the name is reserved for this key.
+/// owner, so that deleting the Node releases the name. Returns true if the name is reserved for this key and has no Node yet.
 pub(super) async fn reserve(client: &Client, node: &str, key: &str) -> kube::Result<bool> {
     if !api_machinery::names::is_dns1123_subdomain(node).is_empty() {
         return Ok(false);

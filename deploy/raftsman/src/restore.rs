@@ -201,7 +201,8 @@ mod tests {
             [restored.virtual_address.is_some(), !restored.no_node]
         };
         assert_eq!(has_address_and_node("copy"), [false; 2]);
-        drop(api);
+        // Not `drop`: a child process of another test can keep the socket open.
+        rustix::net::shutdown(&api, rustix::net::Shutdown::Read).unwrap();
         std::fs::remove_file(old.join(crate::status::SOCKET)).unwrap();
         assert_eq!(has_address_and_node("replacement"), [true; 2]);
     }

@@ -217,14 +217,16 @@ impl Files {
     }
 }
 
-/// Does not fail, because a server must be able to start on a full disk.
+/// Returns the saved ID, or a new one. A failed write is only logged, so that a server can start on a full disk.
 fn read_or_create_id(path: &Path) -> u32 {
     if let Some(id) = fs::read_to_string(path).ok().and_then(|text| u32::from_str_radix(text.trim(), 16).ok()) {
         return id;
     }
     let id = rand::random();
     if let Err(error) = files::write_private(path, format!("{id:08x}\n").as_bytes()) {
-        tracing::warn!("after a restart, the server will not remove the backups of this run: {error:#}");
+        tracing::warn!(
+            "failed to save the backup ID: {error:#}; backups of this run will not be removed after a restart"
+        );
     }
     id
 }

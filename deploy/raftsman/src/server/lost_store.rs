@@ -5,7 +5,7 @@ use crate::{join, kubeconfig};
 use anyhow::{Result, anyhow, ensure};
 use std::path::{Path, PathBuf};
 
-/// The file and the folders that show that a server has run here. The preparation of a restore leaves only the folders.
+/// Paths that show that a server has run here. Step 2 of `deploy/RESTORE.md` leaves only the folders.
 fn traces(data_dir: &Path) -> Vec<PathBuf> {
     // The first start writes this file last.
     let file = Some(kubeconfig::path(data_dir)).filter(|file| file.exists());

@@ -23,6 +23,12 @@ async fn an_eviction_for_memory_does_not_wait_for_the_measurement_of_disk_usage(
     until(|| api.writes().iter().any(is_evicted)).await;
 }
 
+fn create_empty_dir(root: &std::path::Path) -> std::path::PathBuf {
+    let path = crate::volumes::volume_folder(root, "p", "empty-dir", "e");
+    std::fs::create_dir_all(&path).unwrap();
+    path
+}
+
 /// Runs the pod on a node whose memory becomes short after a minute. Returns the time from the event with this reason until the
 /// end of the container `c`.
 async fn time_until_eviction(runtime: FaultyRuntime, mut pod: Value, reason: &str) -> Duration {
@@ -120,8 +126,7 @@ async fn an_eviction_frees_empty_dirs_while_image_volumes_are_unmounted() {
     let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
     pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}, {"name": "i", "image": {"reference": "web"}}]);
     pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
-    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-    std::fs::create_dir_all(&empty_dir).unwrap();
+    let empty_dir = create_empty_dir(folder.path());
     std::fs::create_dir_all(crate::volumes::volume_folder(folder.path(), "p", "image", "i")).unwrap();
     run_containers(&runtime, "p", &["c"], "web").await;
     runtime.inject("unmount_image", Fault::Hangs);
@@ -226,8 +231,7 @@ async fn an_eviction_frees_empty_dirs_although_containers_cannot_be_removed() {
         let (folder, runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
         pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
         pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
-        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-        std::fs::create_dir_all(&empty_dir).unwrap();
+        let empty_dir = create_empty_dir(folder.path());
         run_containers(&runtime, "p", &["c"], "web").await;
         runtime.inject("remove_container", fault);
         let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
@@ -246,8 +250,7 @@ async fn a_deleted_pod_frees_its_empty_dirs_although_its_sandbox_cannot_be_remov
         pod["spec"]["volumes"] = json!([{"name": "e", "emptyDir": {}}]);
         pod["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
         delete(&mut pod);
-        let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-        std::fs::create_dir_all(&empty_dir).unwrap();
+        let empty_dir = create_empty_dir(folder.path());
         run_containers(&runtime, "p", &["c"], "web").await;
         runtime.inject("remove_pod_sandbox", fault);
         let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
@@ -353,8 +356,7 @@ async fn final_status(api: &FakeApi) -> serde_json::Value {
 #[tokio::test(start_paused = true)]
 async fn an_orphan_frees_its_empty_dirs_although_its_sandbox_cannot_be_removed() {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
-    let empty_dir = crate::volumes::volume_folder(folder.path(), "p", "empty-dir", "e");
-    std::fs::create_dir_all(&empty_dir).unwrap();
+    let empty_dir = create_empty_dir(folder.path());
     run_containers(&runtime, "p", &["c"], "web").await;
     runtime.inject("remove_pod_sandbox", Fault::Hangs);
     let (api, supervisor) = (FakeApi::new([("nodes", node())]), Supervisor::new());
