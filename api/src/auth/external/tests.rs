@@ -518,6 +518,6 @@ async fn an_empty_ca_file_does_not_select_the_cas_of_the_machine() {
     let (folder, server) = (TempDir::new().unwrap(), Server::start(|_, _| json!({})).await);
     let settings = Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() };
     std::fs::write(folder.path().join("ca.pem"), "").unwrap();
-    let error = authorization::read(&settings, &mut Files::default()).err().expect("an error");
+    let error = authorization::read(&settings, &mut Files::default()).unwrap_err();
     assert!(error.contains("ca.pem is empty"), "{error}");
 }
