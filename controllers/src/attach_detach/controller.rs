@@ -1,6 +1,7 @@
 //! Reconciles the VolumeAttachments and `status.volumesAttached` of one node at a time.
 
-use super::plan::{UNMOUNT_WAIT_MAX, Volume, conflict, is_out_of_service};
+use super::plan::{UNMOUNT_WAIT_MAX, Volume, conflict};
+use crate::node_lifecycle::plan::has_out_of_service_taint;
 use crate::objects::{annotation, delete_exactly, is_finished, is_terminating, node_name, uid};
 use crate::{Context, Informers};
 use api_client::events::Level;
@@ -110,7 +111,10 @@ impl Controller {
     pub(super) async fn reconcile(&self, key: &Key) -> Result<Next, kube::Error> {
         let node = self.informers.nodes.index().get(key);
         // A node can remove the annotation itself, but not the taint.
-        if node.as_ref().is_some_and(|node| annotation(&node.metadata, MANAGED).is_none() && !is_out_of_service(node)) {
+        if node
+            .as_ref()
+            .is_some_and(|node| annotation(&node.metadata, MANAGED).is_none() && !has_out_of_service_taint(node))
+        {
             return Ok(Next::Wait);
         }
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());

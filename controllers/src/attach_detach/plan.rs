@@ -1,5 +1,6 @@
 //! Names of attached volumes, and the conditions for detaching one. Pure.
 
+use crate::node_lifecycle::plan::has_out_of_service_taint;
 use crate::objects::name;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
@@ -62,13 +63,8 @@ impl Volume {
         let Some(status) = &node.status else { return true };
         let is_mounted = status.volumes_in_use.as_ref().is_some_and(|used| used.contains(&self.unique_name()));
         let is_ready = status.conditions.iter().flatten().any(|one| one.type_ == "Ready" && one.status == "True");
-        !is_mounted || is_out_of_service(node) || !is_ready && unneeded >= UNMOUNT_WAIT_MAX
+        !is_mounted || has_out_of_service_taint(node) || !is_ready && unneeded >= UNMOUNT_WAIT_MAX
     }
-}
-
-pub(super) fn is_out_of_service(node: &Node) -> bool {
-    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
 }
 
 /// The reason why a pod does not get an exclusive volume. `users` need it on the node to which it is attached. Pods of other

@@ -81,6 +81,12 @@ pub fn is_ready(node: &Node) -> bool {
     ready(node).is_some_and(|ready| ready.status == "True")
 }
 
+/// An administrator adds this taint to a node that will not come back.
+pub fn has_out_of_service_taint(node: &Node) -> bool {
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+    taints.any(|taint| taint.key == "node.kubernetes.io/out-of-service")
+}
+
 /// The taints that the node should have, or `None` if it has them. For a node that is not ready, `evicts` is called with
 /// true if it has the `NoExecute` taint, and decides whether it should.
 pub fn taints(node: &Node, now: Timestamp, evicts: impl FnOnce(bool) -> bool) -> Option<Vec<Taint>> {

@@ -1,5 +1,6 @@
 //! Selects the pods to delete. Pure.
 
+use crate::node_lifecycle::plan::{has_out_of_service_taint, is_ready};
 use crate::objects::{created, is_finished, is_terminating, name, node_name, uid};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use std::collections::{HashMap, HashSet};
@@ -7,8 +8,6 @@ use std::sync::Arc;
 
 /// Finished pods that are kept (kube-controller-manager: `--terminated-pod-gc-threshold`).
 pub const FINISHED_PODS_MAX: usize = 12_500;
-/// Taint that an administrator adds to a node that will not come back.
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A pod to delete.
 #[derive(Clone, Debug)]
@@ -50,8 +49,7 @@ fn is_evicted(pod: &Pod) -> bool {
 }
 
 fn is_out_of_service(node: &Node) -> bool {
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    taints.iter().any(|taint| taint.key == OUT_OF_SERVICE) && !crate::node_lifecycle::plan::is_ready(node)
+    has_out_of_service_taint(node) && !is_ready(node)
 }
 
 #[cfg(test)]
@@ -83,7 +81,7 @@ mod tests {
     // proves: CT-20
     #[test]
     fn pods_of_lost_nodes_and_terminating_pods_without_a_node_are_deleted() {
-        let lost = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]);
+        let lost = json!([{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]);
         let nodes = [node("here", json!([]), "True"), node("lost", lost.clone(), "False"), node("back", lost, "True")];
         let nodes: HashMap<String, Arc<Node>> = nodes.into();
         let pods = [
