@@ -398,9 +398,10 @@ mod tests {
 
     #[test]
     fn files_are_visited_on_an_overlay_of_two_file_systems() {
-        let mut is_visited = false;
-        if on_overlay(|merged| walk(merged, 1, || false, |_, name| is_visited |= name == c"file")).is_some() {
-            assert!(is_visited);
+        let mut visited = Vec::new();
+        if on_overlay(|merged| walk(merged, 1, || false, |_, name| visited.push(name.to_owned()))).is_some() {
+            visited.sort();
+            assert_eq!(visited, [c"a", c"file"].map(CStr::to_owned));
         }
     }
 
