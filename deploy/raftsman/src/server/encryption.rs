@@ -69,7 +69,7 @@ impl Keys {
         self.file.is_some()
     }
 
-    /// The content of a file that is read only once.
+    /// The content of the file at the start. `None` if the server reloads it, or has none.
     pub(super) fn fixed_content(&self) -> Option<String> {
         self.content.lock().unwrap_or_else(PoisonError::into_inner).clone().filter(|_| !self.is_reloaded)
     }
