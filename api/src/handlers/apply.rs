@@ -3,6 +3,7 @@
 use super::Call;
 use crate::http::{Body, RequestBody};
 use crate::registry::create::set_scope;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::options::WriteOptions;
 use crate::registry::ownership::check_applied_scale;
 use ::http::Response;
@@ -23,7 +24,7 @@ impl Call<'_> {
     pub(super) async fn apply(&self, body: RequestBody) -> Result<Response<Body>, Status> {
         let (options, force) = WriteOptions::parse_apply(self.query())?;
         let bytes = self.read(body).await?;
-        let decoded = decode(&bytes)?;
+        let decoded = self.decode_config(&bytes).await?;
         self.accept_decoded(bytes.len(), decoded.memory_bytes).await?;
         drop(bytes);
         let mut config = decoded.value;
@@ -68,6 +69,23 @@ impl Call<'_> {
         self.written(&written)
     }
 
+    /// Decodes a configuration. Most clients send JSON, which is a subset of YAML but is decoded faster.
+    async fn decode_config(&self, body: &[u8]) -> Result<Decoded, Status> {
+        match body.trim_ascii_start().starts_with(b"{").then(|| codec::decode(Format::Json, body)) {
+            Some(Ok(decoded)) if decoded.duplicates.is_empty() => return into_object(decoded),
+            Some(Err(error @ DecodeError::TooLarge)) => return Err(Status::request_entity_too_large(error)),
+            _ => {}
+        }
+        // Short YAML can expand to tens of megabytes. A long body has already waited in `read`.
+        if body.len() <= BRIEF_OBJECT_BYTES_MAX {
+            self.wait_for_thread(body.len()).await?;
+        }
+        into_object(codec::decode(Format::Yaml, body).map_err(|error| match error {
+            DecodeError::TooLarge => Status::request_entity_too_large(error),
+            _ => Status::bad_request(format!("error encoding patch: error converting YAML to JSON: {error}")),
+        })?)
+    }
+
     /// Checks the kind and version of a configuration, and that it has no `managedFields`.
     fn check_config(&self, config: &Value) -> Result<(), Status> {
         let expected = self.body_kind();
@@ -102,17 +120,8 @@ impl Call<'_> {
     }
 }
 
-/// Decodes a configuration. Most clients send JSON, which is a subset of YAML but is decoded faster.
-fn decode(body: &[u8]) -> Result<Decoded, Status> {
-    let json = body.trim_ascii_start().starts_with(b"{").then(|| codec::decode(Format::Json, body));
-    let mut decoded = match json {
-        Some(Ok(decoded)) if decoded.duplicates.is_empty() => decoded,
-        Some(Err(error @ DecodeError::TooLarge)) => return Err(Status::request_entity_too_large(error)),
-        _ => codec::decode(Format::Yaml, body).map_err(|error| match error {
-            DecodeError::TooLarge => Status::request_entity_too_large(error),
-            _ => Status::bad_request(format!("error encoding patch: error converting YAML to JSON: {error}")),
-        })?,
-    };
+/// Fails unless the configuration is an object, or null, which becomes an empty one.
+fn into_object(mut decoded: Decoded) -> Result<Decoded, Status> {
     match decoded.value {
         Value::Null => decoded.value = Value::Object(Map::new()),
         // Otherwise 1.0 would conflict with a stored 1.

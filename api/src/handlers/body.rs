@@ -12,27 +12,28 @@ use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};
 use api_machinery::status::Status;
 use bytes::Bytes;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::sync::Arc;
 
 impl Call<'_> {
-    /// Reads the whole body, up to the server's limit. If its decoding can take long, also waits for a turn of the user and a thread.
+    /// Reads the whole body, up to the server's limit. If it is long or `application/yaml`, also waits for a turn of the user and a thread.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
         let bytes = body_limit::read(body).await?;
-        // Aliases and the buffers of the parser can expand short YAML to tens of megabytes. Most clients apply JSON, which has neither.
-        let is_yaml = || {
-            let suffix = negotiate::media_type(&self.head.headers).rsplit(['/', '+']).next().unwrap_or_default();
-            suffix.eq_ignore_ascii_case("yaml") && serde_json::from_slice::<IgnoredAny>(&bytes).is_err()
-        };
-        if bytes.len() > BRIEF_OBJECT_BYTES_MAX || is_yaml() {
-            // The body no longer counts for its connection.
-            let _memory = self.registry().memory().reserve(self.cx.user.owner(), bytes.len())?;
-            Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
-            write_threads::mark_as_large();
-            self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await?;
+        // Aliases and the buffers of the parser can expand short YAML to tens of megabytes.
+        let is_yaml = negotiate::media_type(&self.head.headers).eq_ignore_ascii_case("application/yaml");
+        if bytes.len() > BRIEF_OBJECT_BYTES_MAX || is_yaml {
+            self.wait_for_thread(bytes.len()).await?;
         }
         Ok(bytes)
+    }
+
+    /// Waits for a turn of the user, and then for a thread on which the body is decoded.
+    pub(super) async fn wait_for_thread(&self, body_bytes: usize) -> Result<(), Status> {
+        // The body no longer counts for its connection.
+        let _memory = self.registry().memory().reserve(self.cx.user.owner(), body_bytes)?;
+        Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
+        write_threads::mark_as_large();
+        self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await
     }
 
     /// Reads an object of the kind that this path accepts.

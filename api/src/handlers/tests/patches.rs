@@ -141,6 +141,29 @@ async fn short_bodies_with_many_maps_or_in_yaml_take_turns() {
 }
 
 #[tokio::test]
+async fn short_json_takes_turns_if_the_yaml_parser_decodes_it() {
+    const REQUESTS: usize = 14;
+    let server = Server::start().await;
+    let (path, mut without_turns) = (format!("{MAPS}/a?fieldManager=m"), Vec::new());
+    for (method, media_type, body) in [
+        (Method::PUT, "application/yaml", "[0]"),
+        (Method::DELETE, "application/yaml", "[0]"),
+        (Method::PATCH, "application/apply-patch+yaml", "[0]"),
+        (Method::PATCH, "application/apply-patch+yaml", r#"{"a": 0, "a": 0}"#),
+        (Method::PATCH, "application/apply-patch+yaml", r#"{"a": 0}"#),
+    ] {
+        let headers = [("content-type", media_type)];
+        let requests = (0..REQUESTS).map(|_| server.send(method.clone(), &path, &headers, body));
+        let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+        assert!(replies.iter().all(|reply| reply.code == 400), "{method} {body}");
+        if polls < REQUESTS {
+            without_turns.push(format!("{method} {body}"));
+        }
+    }
+    assert_eq!(without_turns, [r#"PATCH {"a": 0}"#]);
+}
+
+#[tokio::test]
 async fn the_error_for_a_copied_long_value_is_limited() {
     let server = Server::start().await;
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
