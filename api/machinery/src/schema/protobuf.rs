@@ -25,9 +25,12 @@ const DEPTH_MAX: usize = 64;
 /// Reason why bytes cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Another encoding, or an empty body.
+    /// The data does not start with [`MAGIC`].
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     NoMagic,
+    /// Nothing follows [`MAGIC`].
+    #[error("empty body")]
+    Empty,
     /// Cut short.
     #[error("unexpected EOF")]
     Eof,

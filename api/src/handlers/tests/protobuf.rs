@@ -122,3 +122,12 @@ async fn watches_of_two_versions_send_their_own_version_in_protobuf() {
         assert_eq!(event(&frame).1["apiVersion"], format!("autoscaling/{version}"));
     }
 }
+
+#[tokio::test]
+async fn options_that_end_after_the_prefix_delete_nothing() {
+    let (server, path) = (Server::start().await, format!("{MAPS}/a"));
+    server.post(MAPS, &map("a")).await.expect(201);
+    let reply = server.send(Method::DELETE, &path, &[("content-type", PROTOBUF)], protobuf::MAGIC).await;
+    assert_eq!(reply.expect(400)["message"], "empty body");
+    server.get(&path).await.expect(200);
+}

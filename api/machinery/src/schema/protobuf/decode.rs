@@ -32,6 +32,9 @@ pub(in crate::schema) fn decode_within(
     expected: &GroupVersionKind,
 ) -> Result<Value, Error> {
     let bytes = bytes.strip_prefix(MAGIC).ok_or(Error::NoMagic)?;
+    if bytes.is_empty() {
+        return Err(Error::Empty);
+    }
     let (mut api_version, mut kind, mut raw) = (Cow::Borrowed(""), Cow::Borrowed(""), &[][..]);
     for entry in Entries(bytes) {
         match entry? {
