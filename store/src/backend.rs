@@ -97,6 +97,17 @@ impl Backend {
         })
     }
 
+    /// Opens the state below `root` for reading if it has tables that its manifest does not list. [`Self::open`] deletes those. They are
+    /// either left from a crash, or have the newest data of a database whose manifest is truncated.
+    pub(crate) fn open_if_tables_are_unlisted(root: &Path) -> io::Result<Option<Generation>> {
+        if !root.try_exists()? {
+            return Ok(None);
+        }
+        let number = current_number(root)?;
+        let path = generation_path(root, number);
+        Ok(Database::open_if_tables_are_unlisted(&path)?.map(|database| Generation::new(number, path, database)))
+    }
+
     /// The database in use; valid for as long as it is held.
     pub(crate) fn generation(&self) -> Arc<Generation> {
         Arc::clone(&self.current.read())
@@ -177,8 +188,12 @@ impl Backend {
 impl Generation {
     fn open(root: &Path, number: u64) -> io::Result<Self> {
         let path = generation_path(root, number);
-        let database = Some(Database::open(&path)?);
-        Ok(Self { number, path, database, recent: Default::default(), retired: AtomicBool::new(false) })
+        let database = Database::open(&path)?;
+        Ok(Self::new(number, path, database))
+    }
+
+    fn new(number: u64, path: PathBuf, database: Database) -> Self {
+        Self { number, path, database: Some(database), recent: Default::default(), retired: AtomicBool::new(false) }
     }
 
     fn database(&self) -> io::Result<&Database> {

@@ -38,8 +38,8 @@ pub enum StartError {
     LogLost(PathBuf),
     /// The state lacks entries that the log no longer has.
     #[error(
-        "the state in {} was deleted or replaced by an older one, and the log no longer holds the entries that it lacks; \
-         put the directory back, replace this member if the others have a quorum, or restore the cluster from a backup",
+        "the state in {} was deleted, truncated or replaced by an older one, and the log no longer holds the entries that it \
+         lacks; put the directory back, replace this member if the others have a quorum, or restore the cluster from a backup",
         .0.display()
     )]
     StateLost(PathBuf),

@@ -73,6 +73,20 @@ impl Database {
         Ok(Self { db: DB::open_cf_descriptors(&options, path, columns).map_err(failed)? })
     }
 
+    /// Opens the database in `path` for reading if it has tables that its manifest does not list. [`Self::open`] deletes those.
+    pub(super) fn open_if_tables_are_unlisted(path: &Path) -> io::Result<Option<Self>> {
+        let tables = count_tables(path)?;
+        if tables == 0 {
+            return Ok(None);
+        }
+        check_current_file(path)?;
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_FILES_MAX);
+        options.set_skip_stats_update_on_db_open(true);
+        let db = DB::open_cf_for_read_only(&options, path, Column::ALL.map(Column::name), false).map_err(failed)?;
+        Ok((db.live_files().map_err(failed)?.len() < tables).then_some(Self { db }))
+    }
+
     /// An empty batch with memory for about `bytes`.
     pub(super) fn writes(&self, bytes: usize) -> Writes<'_> {
         let revisions = handle(&self.db, Column::Revisions);
@@ -221,19 +235,23 @@ fn handle(db: &DB, column: Column) -> &ColumnFamily {
 /// Fails if a database has tables but no file `CURRENT`. RocksDB would create an empty database, and delete the tables.
 fn check_current_file(path: &Path) -> io::Result<()> {
     let current = path.join("CURRENT");
-    if current.try_exists()? || !path.try_exists()? {
+    if current.try_exists()? || count_tables(path)? == 0 {
         return Ok(());
     }
-    for entry in std::fs::read_dir(path)? {
-        if entry?.path().extension().is_some_and(|extension| extension == "sst") {
-            return Err(io::Error::other(format!(
-                "{} is missing: write one line to it with the name of the MANIFEST file beside it, replace this member, or restore a \
-                 backup",
-                current.display()
-            )));
+    Err(io::Error::other(format!(
+        "{} is missing: write one line to it with the name of the MANIFEST file beside it, replace this member, or restore a backup",
+        current.display()
+    )))
+}
+
+fn count_tables(path: &Path) -> io::Result<usize> {
+    let mut count = 0;
+    if path.try_exists()? {
+        for entry in std::fs::read_dir(path)? {
+            count += usize::from(entry?.path().extension().is_some_and(|extension| extension == "sst"));
         }
     }
-    Ok(())
+    Ok(count)
 }
 
 fn column_options(column: Column, cache: &Cache) -> Options {

@@ -61,6 +61,11 @@ impl Database {
         Ok(Self { path, inner: RwLock::new(inner) })
     }
 
+    /// This database has no tables.
+    pub(crate) fn open_if_tables_are_unlisted(_path: &Path) -> io::Result<Option<Self>> {
+        Ok(None)
+    }
+
     pub(crate) fn writes(&self, bytes: usize) -> Writes<'_> {
         Writes { database: self, encoded: Vec::with_capacity(bytes) }
     }

@@ -369,6 +369,40 @@ async fn a_deleted_state_is_rebuilt_from_a_complete_log_and_an_error_without_one
 }
 
 #[tokio::test]
+async fn a_start_with_a_truncated_manifest_deletes_no_tables() {
+    let (directory, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+    let config = store::Config { catch_up_entries: 1, segment_bytes: 16 << 10, ..single(directory.path()) };
+    let start = || store::start(config.clone(), &supervisor);
+    let member = start().await.unwrap();
+    let mut files = fs::read_dir(directory.path().join("state/generation-1")).unwrap().map(|file| file.unwrap());
+    let manifest = files.find(|file| file.file_name().as_encoded_bytes().starts_with(b"MANIFEST-"));
+    let manifest = manifest.unwrap().path();
+    let truncated = fs::read(&manifest).unwrap();
+    for round in 0..10 {
+        put_at(&member.client(), "key", &round.to_string()).await;
+    }
+    member.flush().await.unwrap();
+    let first_segment = directory.path().join("wal/0000000000000001.wal");
+    eventually("the log is purged", || async { (!first_segment.exists()).then_some(()) }).await;
+    member.shut_down().await;
+
+    let complete = fs::read(&manifest).unwrap();
+    fs::write(&manifest, truncated).unwrap();
+    let rejected = save_stopped(directory.path(), Vec::new(), |_| Ok(std::io::sink())).await.err();
+    for rejected in [rejected, start().await.err()] {
+        assert!(matches!(rejected, Some(StartError::StateLost(_))), "{rejected:?}");
+    }
+    fs::write(&manifest, complete).unwrap();
+    // A crash during a flush also leaves a table that the manifest does not list.
+    let unfinished = manifest.with_file_name("009999.sst");
+    fs::write(&unfinished, "").unwrap();
+    let member = start().await.unwrap();
+    assert_eq!(member.client().range(get("key")).await.unwrap().kvs[0].value, "9");
+    member.shut_down().await;
+    assert!(!unfinished.exists());
+}
+
+#[tokio::test]
 async fn a_single_member_without_its_identity_does_not_start_and_can_be_saved() {
     let directory = tempfile::tempdir().unwrap();
     let member = start_single(directory.path()).await;
