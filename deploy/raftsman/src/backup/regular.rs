@@ -154,6 +154,10 @@ impl Files {
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
         self.blocking(|files| files.remove_parts()).await??;
         let (time, count) = (Timestamp::now(), settings.count);
+        // The count may have been lowered to make space for this backup.
+        if let Err(error) = self.blocking(move |files| files.keep_newest(count, time)).await? {
+            tracing::warn!("failed to remove old backups: {error:#}");
+        }
         let path = self.dir.join(self.name(time));
         let attached = source.collect().await?;
         let has_keys = attached::check(&attached);
@@ -355,6 +359,36 @@ mod tests {
         crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
         files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap();
         assert!(!without_keys.exists());
+        member.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_lower_count_frees_space_even_if_the_next_backup_fails() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = BackupConfig { dir: folder.path().to_owned(), interval: RETRY_INTERVAL, count: 1 };
+        let (files, supervisor) = (files_in(&settings.dir, "a"), Supervisor::new());
+        let member = store::start(store::Config::single(folder.path().join("member")), &supervisor).await.unwrap();
+        let [old, new] = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"].map(time);
+        for time in [old, new] {
+            fs::write(folder.path().join(files.name(time)), "").unwrap();
+        }
+        fs::write(folder.path().join(crate::backup::SETTINGS_FILE), "not TOML").unwrap();
+        files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
+        assert_eq!(files.list().unwrap(), [(new, folder.path().join(files.name(new)))]);
+        member.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_old_backup_that_cannot_be_removed_does_not_prevent_new_ones() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let settings = BackupConfig { dir: folder.path().to_owned(), interval: RETRY_INTERVAL, count: 1 };
+        let files = files_in(&settings.dir, "a");
+        for time in ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"].map(time) {
+            fs::create_dir(folder.path().join(files.name(time))).unwrap();
+        }
+        let member = store::start(store::Config::single(folder.path().join("member")), &supervisor).await.unwrap();
+        files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
+        store::backup::Archive::open(&files.list().unwrap()[2].1).unwrap();
         member.shut_down().await;
     }
 
