@@ -305,7 +305,9 @@ impl Pods {
                 },
                 change = changes.recv() => self.changed(change),
                 (orphans, found) = orphans::found(&mut self.orphans) => {
-                    orphans.remove(found, |uid| self.workers.contains_key(uid) || self.undecoded.contains(uid));
+                    let is_known = |uid: &str| self.workers.contains_key(uid) || self.undecoded.contains(uid);
+                    let is_unread = self.statics.unread_pods(&found.sandboxes);
+                    orphans.remove(found, |uid| is_known(uid) || is_unread(uid));
                 }
             }
         }

@@ -33,7 +33,10 @@ pub(crate) fn key(pod: &Pod) -> (&str, &str) {
 
 /// The manifests of one node.
 #[derive(Default)]
-pub(crate) struct Files(BTreeMap<PathBuf, Manifest>);
+pub(crate) struct Files {
+    manifests: BTreeMap<PathBuf, Manifest>,
+    has_list_failed: bool,
+}
 
 #[derive(Default)]
 struct Manifest {
@@ -41,26 +44,39 @@ struct Manifest {
     read: Option<Result<Vec<u8>, String>>,
     /// The last valid version. It keeps running while the file is invalid, for example half written.
     pod: Option<Arc<Pod>>,
+    /// True if the last read failed although the file may be a manifest.
+    is_unread: bool,
 }
 
 impl Files {
     /// Returns the pods in a file or folder. Of several with one name, the first file counts.
     pub(crate) fn scan(&mut self, path: &Path, node_name: &str) -> Vec<Arc<Pod>> {
-        match list(path) {
+        let listed = list(path);
+        self.has_list_failed = listed.is_err();
+        match listed {
             Ok(paths) => {
-                self.0.retain(|path, _| paths.contains(path));
-                paths.iter().for_each(|path| self.0.entry(path.clone()).or_default().update(path, node_name));
+                self.manifests.retain(|path, _| paths.contains(path));
+                paths.iter().for_each(|path| self.manifests.entry(path.clone()).or_default().update(path, node_name));
             }
             Err(error) => tracing::warn!(path = %path.display(), %error, "failed to list the static pods"),
         }
         let mut names = BTreeSet::new();
-        self.0.values().filter_map(|file| file.pod.as_ref()).filter(|pod| names.insert(key(pod))).cloned().collect()
+        let pods = self.manifests.values().filter_map(|file| file.pod.as_ref());
+        pods.filter(|pod| names.insert(key(pod))).cloned().collect()
+    }
+
+    /// True if this may be the UID of a pod whose manifest the last scan failed to read. An earlier run of the agent may have started it.
+    pub(crate) fn may_be_unread(&self, uid: &str) -> bool {
+        let is_unread = |file: &Manifest| file.pod.is_none() && file.is_unread;
+        uid.len() == manifest::UID_BYTES && (self.has_list_failed || self.manifests.values().any(is_unread))
     }
 }
 
 impl Manifest {
     fn update(&mut self, path: &Path, node_name: &str) {
-        let read = read(path).map_err(|error| error.to_string());
+        let read = read(path);
+        self.is_unread = read.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::FileTooLarge);
+        let read = read.map_err(|error| error.to_string());
         if self.read.as_ref() != Some(&read) {
             match self.read.insert(read).clone().and_then(|bytes| manifest::parse(&bytes, node_name)) {
                 Ok(pod) => self.pod = Some(Arc::new(pod)),
@@ -72,13 +88,20 @@ impl Manifest {
 
 fn list(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = match fs::read_dir(path) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            vec![path.to_owned()]
-        }
+        Err(error) if is_missing(&error) => vec![path.to_owned()],
         entries => entries?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
     };
-    paths.retain(|path| path.is_file() && !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b"."));
+    // Keep a file whose metadata cannot be read, so that its pod keeps running.
+    let is_file = |path: &Path| match fs::metadata(path) {
+        Ok(metadata) => metadata.is_file(),
+        Err(error) => !is_missing(&error),
+    };
+    paths.retain(|path| is_file(path) && !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b"."));
     Ok(paths)
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {

@@ -33,7 +33,7 @@ const SLOT_TIME_MAX: Duration = Duration::from_secs(5);
 /// Sandboxes and folders of pods on this machine. A search also finds those of pods that are running.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Found {
-    sandboxes: Vec<SandboxStatus>,
+    pub(super) sandboxes: Vec<SandboxStatus>,
     folders: Vec<Folder>,
 }
 

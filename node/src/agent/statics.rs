@@ -8,6 +8,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use kube::Resource;
+use node_cri::SandboxStatus;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -15,6 +17,17 @@ use tokio::sync::watch;
 pub(super) struct Statics {
     files: Files,
     pub(super) view: watch::Sender<View>,
+}
+
+impl Statics {
+    /// Returns a check for the UIDs of pods that must be kept because their manifests may be unreadable. It excludes the old versions
+    /// of readable manifests, which would run beside the new ones.
+    pub(super) fn unread_pods<'a>(&'a self, sandboxes: &[SandboxStatus]) -> impl Fn(&str) -> bool + use<'a> {
+        let view = self.view.borrow();
+        let has_manifest = |one: &&SandboxStatus| view.pods.iter().any(|pod| key(pod) == (&*one.namespace, &*one.name));
+        let readable: BTreeSet<String> = sandboxes.iter().filter(has_manifest).map(|one| one.uid.clone()).collect();
+        move |uid| self.files.may_be_unread(uid) && !readable.contains(uid)
+    }
 }
 
 impl Pods {

@@ -17,6 +17,9 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
+/// Length of the UID of a static pod. UIDs from the API server have 36 bytes.
+pub(super) const UID_BYTES: usize = 32;
+
 pub(super) fn parse(text: &[u8], node_name: &str) -> Result<Pod, String> {
     let mut value = codec::decode(Format::Yaml, text).map_err(|error| error.to_string())?.value;
     if value["kind"] != "Pod" {
@@ -24,7 +27,7 @@ pub(super) fn parse(text: &[u8], node_name: &str) -> Result<Pod, String> {
     }
     value.sort_all_objects();
     let mut hash = format!("{:x}", Sha256::digest(format!("{node_name} {value}")));
-    hash.truncate(32);
+    hash.truncate(UID_BYTES);
     let Pod { metadata, spec, .. } = serde_json::from_value(value).map_err(|error| error.to_string())?;
     let mut spec = spec.unwrap_or_default();
     set_defaults(&mut spec, node_name);

@@ -91,3 +91,50 @@ async fn a_mirror_pod_gets_the_new_uid_of_its_node() {
     api.change("nodes", node("new"));
     until(|| owns_mirror("new")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_static_pod_is_kept_until_its_manifest_can_be_read() {
+    for unreadable in ["manifests", "manifests/p.json"] {
+        let (root, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let (root, link) = (root.path(), root.path().join(unreadable));
+        write_manifest(&root.join("backup.json"));
+        let pod = Files::default().scan(&root.join("backup.json"), "n1").remove(0);
+        let [of_static, of_other] = [uid(&pod), "other"].map(|uid| pod_folder(root, uid));
+        for folder in [&of_static, &of_other, link.parent().unwrap()] {
+            fs::create_dir_all(folder).unwrap();
+        }
+        // A loop of links is unreadable even for the root user.
+        std::os::unix::fs::symlink(&link, &link).unwrap();
+        let (api, options) = (FakeApi::new([("nodes", node())]), options_with_manifest(root, &root.join("manifests")));
+        start(api.client(), options, Arc::new(FaultyRuntime::new()), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| !of_other.exists()).await;
+        // The paused clock advances only when no work is left.
+        let removed = tokio::time::timeout(Duration::from_secs(120), until(|| !of_static.exists())).await;
+        assert!(removed.is_err(), "{unreadable}");
+        fs::remove_file(link).unwrap();
+        until(|| !of_static.exists()).await;
+        supervisor.shut_down();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_files_do_not_keep_the_pod_of_a_changed_or_deleted_manifest() {
+    for is_changed in [true, false] {
+        let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+        let (manifests, other) = (root.path().join("manifests"), root.path().join("manifests/other"));
+        fs::create_dir(&manifests).unwrap();
+        if is_changed {
+            write_manifest(&manifests.join("p.json"));
+            std::os::unix::fs::symlink(&other, &other).unwrap();
+        } else {
+            fs::File::create(other).unwrap().set_len(11 << 20).unwrap();
+        }
+        let (name, namespace, uid) = ("p-n1".to_owned(), "default".to_owned(), "0".repeat(32));
+        let old = node_cri::SandboxConfig { name, namespace, uid, ..Default::default() };
+        node_cri::Runtime::run_pod_sandbox(&runtime, &old).await.unwrap();
+        let (api, options) = (FakeApi::new([("nodes", node())]), options_with_manifest(root.path(), &manifests));
+        start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+        until(|| runtime.was_called("remove_pod_sandbox")).await;
+        supervisor.shut_down();
+    }
+}
