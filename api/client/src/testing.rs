@@ -135,6 +135,10 @@ impl State {
                 self.check(path, &body["metadata"])?;
                 Ok(self.store(path, body.clone()))
             }
+            Method::PATCH if body.is_array() => {
+                let patched = api_machinery::patch::apply_json(body.clone(), &self.objects[path]);
+                Ok(self.store(path, patched.map_err(|_| (422, "Invalid"))?))
+            }
             Method::PATCH => {
                 self.check(path, &body["metadata"])?;
                 let mut object = self.objects[path].clone();

@@ -265,7 +265,7 @@ impl Collector {
                 let gone: HashSet<String> = gone.into_iter().collect();
                 let kept: Vec<_> =
                     owners.iter().map(|(owner, _)| owner).filter(|owner| !gone.contains(&owner.uid)).collect();
-                patch(&api, &live, json!({ "ownerReferences": kept })).await?;
+                replace_list(&api, &live, "ownerReferences", json!(live.owner_references), json!(kept)).await?;
             }
             Action::DeleteInForeground => delete(&api, &live, PropagationPolicy::Foreground).await?,
             Action::Delete => delete(&api, &live, policy(&live)).await?,
@@ -393,7 +393,7 @@ impl Collector {
         if live.owner_references.as_ref() == Some(&references) {
             return Ok(());
         }
-        patch(&api, &live, json!({ "ownerReferences": references })).await
+        replace_list(&api, &live, "ownerReferences", json!(live.owner_references), json!(references)).await
     }
 
     async fn remove_finalizer(&self, identity: &Identity, finalizer: &str) -> Result<(), Error> {
@@ -402,7 +402,7 @@ impl Collector {
             return Ok(());
         };
         let kept: Vec<_> = live.finalizers.iter().flatten().filter(|name| *name != finalizer).collect();
-        patch(&api, &live, json!({ "finalizers": kept })).await
+        replace_list(&api, &live, "finalizers", json!(live.finalizers), json!(kept)).await
     }
 }
 
@@ -451,12 +451,30 @@ async fn delete(api: &Api<DynamicObject>, read: &ObjectMeta, policy: Propagation
     ignore_gone(outcome)
 }
 
-/// Changes metadata of an object, if the object has not changed since it was read.
-async fn patch(api: &Api<DynamicObject>, read: &ObjectMeta, mut metadata: Value) -> Result<(), Error> {
-    metadata["uid"] = json!(read.uid);
-    metadata["resourceVersion"] = json!(read.resource_version);
-    let patch = Patch::Merge(json!({ "metadata": metadata }));
-    ignore_gone(api.patch_metadata(&escape(name(read)), &PatchParams::default(), &patch).await.map(drop))
+/// Replaces a list in the metadata of an object, unless the list has changed since it was read. Other changes are ignored, so that
+/// an object that is written often can still be patched.
+async fn replace_list(
+    api: &Api<DynamicObject>,
+    read: &ObjectMeta,
+    field: &str,
+    old: Value,
+    new: Value,
+) -> Result<(), Error> {
+    let (name, params) = (escape(name(read)), PatchParams::default());
+    let metadata = json!({ "uid": read.uid, "resourceVersion": read.resource_version, field: new });
+    let mut outcome = api.patch_metadata(&name, &params, &Patch::Merge(json!({ "metadata": metadata }))).await;
+    // The JSON patch is only the fallback: its `test` always fails if the stored list has a field that `ObjectMeta` drops, such as a null.
+    if matches!(&outcome, Err(Error::Api(status)) if status.code == 409) {
+        let path = format!("/metadata/{field}");
+        let operations = json!([
+            {"op": "test", "path": "/metadata/uid", "value": read.uid},
+            {"op": "test", "path": path, "value": old},
+            {"op": "replace", "path": path, "value": new},
+        ]);
+        let patch = Patch::<()>::Json(serde_json::from_value(operations).map_err(Error::SerdeError)?);
+        outcome = api.patch_metadata(&name, &params, &patch).await;
+    }
+    ignore_gone(outcome.map(drop))
 }
 
 /// The propagation policy that the object's finalizers require.

@@ -94,6 +94,17 @@ impl Cluster {
         }
     }
 
+    /// Lets another client change an object just before each write of the collector to it.
+    fn change_before_each_write(&mut self, change: impl Fn(&mut Value) + Send + Sync + 'static) {
+        let server = self.server.clone();
+        self.collector.client = testing::client_with(&self.server, move |method, path| {
+            if let Some(mut object) = server.get(path).filter(|_| method != "GET") {
+                change(&mut object);
+                server.put(path, object);
+            }
+        });
+    }
+
     fn remaining(&self) -> Vec<String> {
         self.server
             .objects()
@@ -202,17 +213,31 @@ async fn objects_are_kept_if_an_owner_cannot_be_looked_up() {
 #[tokio::test(start_paused = true)]
 async fn garbage_is_deleted_even_if_it_is_written_all_the_time() {
     let mut cluster = Cluster::new([object("busy", &[owner("gone", false)], &[])]);
-    let server = cluster.server.clone();
-    // Another client writes between each read and the deletion.
-    cluster.collector.client = testing::client_with(&cluster.server, move |method, _| {
-        if method == "DELETE" && server.get(&map("busy")).is_some() {
-            let mut busy = server.get(&map("busy")).unwrap();
-            busy["data"] = json!({"written": busy["metadata"]["resourceVersion"]});
-            server.put(&map("busy"), busy);
-        }
-    });
+    cluster.change_before_each_write(|busy| busy["data"] = json!({}));
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn orphaning_ends_even_if_the_objects_are_written_all_the_time() {
+    let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN]), object("busy", &[owner("owner", true)], &[])]);
+    cluster.change_before_each_write(|busy| busy["data"] = json!({}));
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.remaining(), ["busy"]);
+    assert_eq!(cluster.server.get(&map("busy")).unwrap()["metadata"]["ownerReferences"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn orphaning_changes_neither_newer_references_nor_a_replaced_object() {
+    let references = json!([owner("owner", true), owner("new", false)]);
+    for (field, value) in [("ownerReferences", references), ("uid", json!("replaced"))] {
+        let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN]), object("busy", &[owner("owner", true)], &[])]);
+        cluster.watch();
+        cluster.change_before_each_write(move |busy| busy["metadata"][field] = value.clone());
+        cluster.collector.work(&Key::new(ORPHAN, "owner")).await.expect_err(field);
+        let busy = cluster.server.get(&map("busy")).unwrap();
+        assert_eq!(busy["metadata"]["ownerReferences"][0], owner("owner", true), "{field}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
