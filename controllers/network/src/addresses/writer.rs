@@ -6,7 +6,6 @@ use api_client::errors::is_too_large;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
-use http::header::{CONTENT_TYPE, HeaderValue};
 use k8s_openapi::serde::Serialize;
 use kube::api::{Patch, PatchParams};
 use kube::core::Request;
@@ -117,13 +116,13 @@ where
                 {"op": "replace", "path": POINTS, "value": points},
             ]),
         };
-        let mut request = Request::new(K::url_path(&(), object.meta().namespace.as_deref()))
-            .patch_subresource("status", &object.name_any(), &PatchParams::default(), &Patch::Merge(patch))
+        let patch = match self.mode {
+            Mode::Publish => Patch::Merge(patch),
+            Mode::Withdraw(_) => Patch::Json(serde_json::from_value(patch).map_err(kube::Error::SerdeError)?),
+        };
+        let request = Request::new(K::url_path(&(), object.meta().namespace.as_deref()))
+            .patch_subresource("status", &object.name_any(), &PatchParams::default(), &patch)
             .map_err(kube::Error::BuildRequest)?;
-        if self.is_withdrawing() {
-            // kube's `Patch::Json` needs a further crate.
-            request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json-patch+json"));
-        }
         self.context.client.request_text(request).await.map(drop)
     }
 }
