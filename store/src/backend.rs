@@ -98,7 +98,7 @@ impl Backend {
     }
 
     /// Opens the state below `root` for reading if it has tables that its manifest does not list. [`Self::open`] deletes those. They are
-    /// either left from a crash, or have the newest data of a database whose manifest is truncated.
+    /// either left from a crash, or have the newest data of a database whose manifest is truncated. Fails if a listed table is missing.
     pub(crate) fn open_if_tables_are_unlisted(root: &Path) -> io::Result<Option<Generation>> {
         if !root.try_exists()? {
             return Ok(None);

@@ -74,6 +74,7 @@ impl Database {
     }
 
     /// Opens the database in `path` for reading if it has tables that its manifest does not list. [`Self::open`] deletes those.
+    /// Fails if a listed table is missing, because an unlisted one can then be the only copy of its rows.
     pub(super) fn open_if_tables_are_unlisted(path: &Path) -> io::Result<Option<Self>> {
         let tables = count_tables(path)?;
         if tables == 0 {
@@ -84,7 +85,17 @@ impl Database {
         options.set_max_open_files(OPEN_FILES_MAX);
         options.set_skip_stats_update_on_db_open(true);
         let db = DB::open_cf_for_read_only(&options, path, Column::ALL.map(Column::name), false).map_err(failed)?;
-        Ok((db.live_files().map_err(failed)?.len() < tables).then_some(Self { db }))
+        let listed = db.live_files().map_err(failed)?;
+        // RocksDB itself checks only a few of them.
+        for table in listed.iter().map(|table| path.join(table.name.trim_start_matches('/'))) {
+            if !table.try_exists()? {
+                return Err(io::Error::other(format!(
+                    "{} is missing, or the MANIFEST file beside it is truncated: replace this member, or restore a backup",
+                    table.display()
+                )));
+            }
+        }
+        Ok((listed.len() < tables).then_some(Self { db }))
     }
 
     /// An empty batch with memory for about `bytes`.
@@ -290,5 +301,31 @@ mod tests {
         let options = fs::read_to_string(file.path()).unwrap();
         let limit = options.lines().find_map(|line| line.trim().strip_prefix("max_manifest_file_size=")).unwrap();
         assert!(limit.parse::<u64>().unwrap() <= 4 << 20, "{limit} bytes");
+    }
+
+    #[test]
+    fn a_manifest_that_lacks_a_compaction_is_rejected() {
+        // RocksDB opens only the first 16 tables at its start, and does not notice that others are missing.
+        const REVISION_TABLES: u8 = 20;
+        let directory = tempfile::tempdir().unwrap();
+        let (path, database) = (directory.path(), Database::open(directory.path()).unwrap());
+        let revisions = (0..REVISION_TABLES).map(|key| (Column::Revisions, key));
+        for (column, key) in revisions.chain([(Column::Meta, 0); 2]) {
+            let mut writes = database.writes(0);
+            // With a single row, tables would not overlap, and the compaction would only move them.
+            writes.put(column, [key, 0], "row");
+            writes.put(column, [key, 1], "row");
+            writes.commit().and_then(|()| database.flush()).unwrap();
+        }
+        let manifest = path.join(fs::read_to_string(path.join("CURRENT")).unwrap().trim());
+        let truncated = fs::read(&manifest).unwrap();
+        database.db.compact_range_cf(handle(&database.db, Column::Meta), None::<&[u8]>, None::<&[u8]>);
+        drop(database);
+        fs::write(manifest, truncated).unwrap();
+
+        let tables = count_tables(path).unwrap();
+        let opened = Database::open_if_tables_are_unlisted(path).and_then(|_| Database::open(path)).map(drop);
+        assert_eq!(count_tables(path).unwrap(), tables);
+        assert!(opened.unwrap_err().to_string().contains(".sst is missing"));
     }
 }
