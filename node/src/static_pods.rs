@@ -26,6 +26,11 @@ pub(crate) fn is_static(pod: &Pod) -> bool {
     pod.metadata.resource_version.is_none() && annotation(pod, HASH_ANNOTATION).is_some()
 }
 
+/// True for the UID of a pod from a file.
+pub(crate) fn is_static_uid(uid: &str) -> bool {
+    uid.len() == manifest::UID_BYTES
+}
+
 /// Namespace and name.
 pub(crate) fn key(pod: &Pod) -> (&str, &str) {
     (pod.metadata.namespace.as_deref().unwrap_or_default(), pod.metadata.name.as_deref().unwrap_or_default())
@@ -68,7 +73,7 @@ impl Files {
     /// True if this may be the UID of a pod whose manifest the last scan failed to read. An earlier run of the agent may have started it.
     pub(crate) fn may_be_unread(&self, uid: &str) -> bool {
         let is_unread = |file: &Manifest| file.pod.is_none() && file.is_unread;
-        uid.len() == manifest::UID_BYTES && (self.has_list_failed || self.manifests.values().any(is_unread))
+        is_static_uid(uid) && (self.has_list_failed || self.manifests.values().any(is_unread))
     }
 }
 

@@ -96,6 +96,22 @@ async fn a_restored_pod_waits_until_its_successor_has_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_pod_with_a_claim_does_not_wait_for_a_static_pod() {
+    for (other_uid, does_wait) in [("newer".to_owned(), true), ("0".repeat(32), false)] {
+        let (runtime, mut pod) = (FaultyRuntime::new(), pod("db-0"));
+        pod["status"]["containerStatuses"] = json!([{"name": "c"}]);
+        pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+        let other = SandboxConfig { name: "web".into(), namespace: "a".into(), uid: other_uid, ..Default::default() };
+        runtime.inner.run_pod_sandbox(&other).await.unwrap();
+        runtime.inject("stop_pod_sandbox", Fault::Takes(Duration::from_secs(30)));
+        let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+        until(|| runtime.was_called("run_pod_sandbox")).await;
+        let others = runtime.inner.list_pod_sandboxes(Some(&other.uid)).await.unwrap();
+        assert_eq!(others.iter().all(|one| !one.ready), does_wait);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn containers_that_are_newer_than_the_backup_get_a_grace_period() {
     let runtime = FaultyRuntime::new();
     run_containers(&runtime, "newer", &["c"], "web").await;

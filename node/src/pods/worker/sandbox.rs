@@ -6,6 +6,7 @@ use crate::container_setup::network;
 use crate::pods::config;
 use crate::pods::observed::Observed;
 use crate::pods::resources::Size;
+use crate::static_pods::is_static_uid;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
@@ -73,8 +74,10 @@ impl Worker {
         let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
         let has_claims = volumes.any(|volume| volume.persistent_volume_claim.is_some());
         let may_conflict = |other: &&SandboxStatus| {
+            // Static pods have no claims, and are not removed while their manifests are unreadable.
+            let may_share_claims = has_claims && !is_static_uid(&other.uid);
             pod.metadata.namespace.as_ref() == Some(&other.namespace)
-                && (has_claims || pod.metadata.name.as_ref() == Some(&other.name))
+                && (may_share_claims || pod.metadata.name.as_ref() == Some(&other.name))
         };
         match sandboxes.iter().filter(may_conflict).find(|one| one.ready && self.shared.roster.get(&one.uid).is_none())
         {
