@@ -260,7 +260,7 @@ impl Stored {
     /// that changes reference counts, they happen one after another.
     pub fn preload<'a>(objects: impl IntoIterator<Item = &'a Arc<Self>>) {
         for object in objects {
-            let encoded_bytes = object.encodings.first.get().map(|(_, bytes)| bytes.len());
+            let encoded_bytes = object.encodings.first_finished().map(|(_, bytes)| bytes.len());
             black_box((Arc::strong_count(object), object.json_bytes_max(), object.resource_version, encoded_bytes));
         }
     }
@@ -317,17 +317,18 @@ impl std::fmt::Debug for Stored {
 /// Derived encodings of one value, made on request. This is a linked list that only grows, so readers need no lock.
 #[derive(Default)]
 pub(crate) struct Encodings {
-    first: OnceLock<(EncodingKey, Bytes)>,
+    /// The key is set before the bytes are made, so that callers with another key do not wait for them.
+    first: OnceLock<(EncodingKey, OnceLock<Bytes>)>,
     rest: OnceLock<Box<Encodings>>,
 }
 
 impl Encodings {
     pub(crate) fn get_or_make(&self, key: EncodingKey, make: impl FnOnce() -> Bytes) -> &Bytes {
-        let (mut list, mut make) = (self, Some(make));
+        let mut list = self;
         loop {
-            let (found, bytes) = list.first.get_or_init(|| (key, make.take().expect("a new entry ends the loop")()));
+            let (found, bytes) = list.first.get_or_init(|| (key, OnceLock::new()));
             if *found == key {
-                return bytes;
+                return bytes.get_or_init(make);
             }
             list = list.rest.get_or_init(Box::default);
         }
@@ -338,8 +339,13 @@ impl Encodings {
         self.finished().map(|(_, bytes)| bytes.len()).sum()
     }
 
-    fn finished(&self) -> impl Iterator<Item = &(EncodingKey, Bytes)> {
-        successors(Some(self), |list| list.rest.get().map(Box::as_ref)).filter_map(|list| list.first.get())
+    fn finished(&self) -> impl Iterator<Item = (EncodingKey, &Bytes)> {
+        successors(Some(self), |list| list.rest.get().map(Box::as_ref)).filter_map(Self::first_finished)
+    }
+
+    fn first_finished(&self) -> Option<(EncodingKey, &Bytes)> {
+        let (key, bytes) = self.first.get()?;
+        Some((*key, bytes.get()?))
     }
 }
 

@@ -66,6 +66,19 @@ fn threads_that_ask_for_encodings_in_any_order_make_each_one_once() {
 }
 
 #[test]
+fn a_slow_encoding_does_not_block_other_encodings() {
+    let object = &stored(&pod(), 1);
+    let (sender, other) = std::sync::mpsc::sync_channel(1);
+    let slow = std::thread::scope(|scope| {
+        object.encoded(EncodingKey("slow"), |_| {
+            scope.spawn(move || sender.send(object.encoded(EncodingKey("other"), |_| "done".into())));
+            other.recv_timeout(std::time::Duration::from_secs(30)).unwrap_or_default()
+        })
+    });
+    assert_eq!(slow, "done");
+}
+
+#[test]
 fn an_old_version_counts_its_share_of_its_views() {
     let object = stored(&pod(), 1);
     let own_bytes = object.kept_bytes();
