@@ -1,6 +1,7 @@
 //! Label and field selectors, evaluated on the header of a stored object without parsing its JSON.
 //! The server can add one condition on a value that the header lacks.
 
+use crate::envelope;
 use crate::stored::Stored;
 use api_machinery::selector::{FieldSelector, LabelSelector};
 use bytes::Bytes;
@@ -63,6 +64,11 @@ impl Predicate {
     pub(crate) fn selector_conditions(&self) -> usize {
         let labels = self.labels.as_ref().map_or(0, |labels| labels.requirements().len());
         labels + self.fields.as_ref().map_or(0, |fields| fields.requirements().len())
+    }
+
+    /// Bytes that are processed to read and match a value from the store. A [`DerivedField`] can scan all of them.
+    pub(crate) fn read_cost_bytes(&self, value: &[u8]) -> usize {
+        if self.derived.is_some() { value.len() } else { envelope::read_cost_bytes(value) }
     }
 
     /// Approximate memory that the selectors occupy.

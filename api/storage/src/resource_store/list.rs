@@ -3,7 +3,6 @@
 use super::ResourceStore;
 use crate::cache::{Cache, Snapshot};
 use crate::continue_token::{self, LATEST, Position};
-use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::options::{ListOptions, ListPage, ListRevision};
 use crate::predicate::Predicate;
@@ -21,7 +20,7 @@ const CHUNK_OBJECTS_MAX: i64 = 10_000;
 
 /// Number of objects that are visited before the task yields. Each condition of a selector counts as another object.
 pub(super) const TURN_OBJECTS: usize = 4_096;
-/// An object from the store counts as another object per this many [`read_cost_bytes`].
+/// An object from the store counts as another object per this many [`Predicate::read_cost_bytes`].
 const VISIT_BYTES: usize = 64;
 /// Objects that are added to a page at once; see [`Stored::preload`].
 const PRELOADED_OBJECTS: usize = 128;
@@ -220,7 +219,7 @@ impl ResourceStore {
                 reading.add(response.kvs.iter().map(|kv| kv.value.len()).sum())?;
             }
             for (index, kv) in response.kvs.iter().enumerate() {
-                visits += read_cost_bytes(&kv.value) / VISIT_BYTES;
+                visits += query.scope.predicate.read_cost_bytes(&kv.value) / VISIT_BYTES;
                 count_visit(&query.scope.predicate, &mut visits).await;
                 let object = reader.read(kv)?;
                 if !query.scope.predicate.matches(&object) {

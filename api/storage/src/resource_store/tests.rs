@@ -124,16 +124,33 @@ async fn the_average_size_follows_the_cached_objects() {
     assert_eq!(objects.average_bytes(), 0);
 }
 
-/// Four nodes with a header of 500 kB, and a selector that matches none of them.
-async fn nodes_with_many_labels() -> (ResourceStore, Predicate) {
+/// Four nodes with 500 kB in this field of their metadata.
+async fn large_nodes(field: &str) -> ResourceStore {
     let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
     let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false).uncached());
-    let labels: serde_json::Map<_, _> = (0..8_000).map(|number| (format!("{number:060}"), json!(""))).collect();
+    let entries: serde_json::Map<_, _> = (0..8_000).map(|number| (format!("{number:060}"), json!(""))).collect();
     for name in ["a", "b", "c", "d"] {
-        let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}});
+        let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, field: entries}});
         nodes.create(None, name, NewObject { value: &value, fields: Fields::new() }, None).await.expect("created");
     }
-    (nodes, Predicate::labels(LabelSelector::parse("absent").expect("valid")))
+    nodes
+}
+
+/// Four nodes with a header of 500 kB, and a selector that matches none of them.
+async fn nodes_with_many_labels() -> (ResourceStore, Predicate) {
+    (large_nodes("labels").await, Predicate::labels(LabelSelector::parse("absent").expect("valid")))
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_of_the_store_with_a_derived_field_count_whole_objects() {
+    let nodes = large_nodes("annotations").await;
+    let predicate = Predicate::everything().with_derived(|_| bytes::Bytes::new(), "absent");
+    let options = WatchOptions { predicate: predicate.clone(), start: WatchStart::From(1), ..Default::default() };
+    let mut watch = nodes.watch(options).await.expect("a watch");
+    assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
+    let list = nodes.list(ListOptions { predicate, ..Default::default() });
+    let does_list_yield = futures::poll!(std::pin::pin!(tokio::task::unconstrained(list))).is_pending();
+    assert_eq!((watch.revision(), does_list_yield), (1, true));
 }
 
 #[tokio::test]

@@ -3,10 +3,10 @@
 use super::Source;
 use crate::cache::change::ObjectChange;
 use crate::encryption::Reader;
-use crate::envelope::read_cost_bytes;
 use crate::error::StorageError;
 use crate::hub::Hub;
 use crate::item::WatchItem;
+use crate::predicate::Predicate;
 use crate::progress::Progress;
 use crate::store_ops::watch_request;
 use futures::future::BoxFuture;
@@ -148,7 +148,7 @@ impl History {
                 let mut last = delivered;
                 let reader = source.hub.encryption.reader(&source.resource);
                 for event in events.iter() {
-                    self.turn_bytes += cost_bytes(event);
+                    self.turn_bytes += cost_bytes(event, &source.scope.predicate);
                     let change = match change(&reader, event, now) {
                         Ok(change) => change,
                         Err(error) => return Poll::Ready(Err(error)),
@@ -168,7 +168,9 @@ impl History {
     fn poll_response(&mut self, context: &mut Context<'_>, source: &Source) -> Poll<Option<WatchEvent>> {
         if self.waiting.is_none() {
             match std::task::ready!(self.handle.poll_next_unpin(context)) {
-                Some(response) if is_costly(&response) => self.waiting = Some((response, wait_for_turn(source))),
+                Some(response) if is_costly(&response, &source.scope.predicate) => {
+                    self.waiting = Some((response, wait_for_turn(source)))
+                }
                 response => return Poll::Ready(response),
             }
         }
@@ -190,14 +192,14 @@ fn wait_for_turn(source: &Source) -> JoinSet<()> {
     task
 }
 
-fn is_costly(response: &WatchEvent) -> bool {
+fn is_costly(response: &WatchEvent, predicate: &Predicate) -> bool {
     let WatchEvent::Events { events, .. } = response else { return false };
-    events.iter().any(|event| cost_bytes(event) > TURN_BYTES_MAX)
+    events.iter().any(|event| cost_bytes(event, predicate) > TURN_BYTES_MAX)
 }
 
-/// The [`read_cost_bytes`] of both states.
-fn cost_bytes(event: &Event) -> usize {
-    event.kv.iter().chain(&event.prev_kv).map(|kv| read_cost_bytes(&kv.value)).sum()
+/// The [`Predicate::read_cost_bytes`] of both states.
+fn cost_bytes(event: &Event, predicate: &Predicate) -> usize {
+    event.kv.iter().chain(&event.prev_kv).map(|kv| predicate.read_cost_bytes(&kv.value)).sum()
 }
 
 /// Converts an event of the store.
