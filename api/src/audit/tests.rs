@@ -579,3 +579,26 @@ async fn only_a_patch_that_changes_the_object_counts_as_a_mutation() {
         );
     }
 }
+
+#[tokio::test]
+async fn large_responses_of_short_writes_are_parsed_for_their_events_in_turns() {
+    const REQUESTS: usize = 14;
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = start("RequestResponse", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    let service = server.local_service(UserInfo::new("admin", ["system:masters"]));
+    // 21 kB in JSON, and twice as much in YAML.
+    let map = json!({"metadata": {"name": "a"}, "data": {"lines": "x\n".repeat(7_000)}}).to_string();
+    let create = || {
+        let request = Request::post("/api/v1/namespaces/default/configmaps?dryRun=All");
+        let request = request.header("content-type", "application/json").header("accept", "application/yaml");
+        service.clone().oneshot(request.body(Full::new(Bytes::from(map.clone()))).unwrap())
+    };
+    assert_eq!(create().await.unwrap().status(), 201);
+    // Writes run in tasks of their own, so this counts the rounds of the runtime.
+    let (mut all, mut rounds) = (futures::future::join_all((0..REQUESTS).map(|_| create())), 0);
+    while futures::poll!(&mut all).is_pending() {
+        rounds += 1;
+        tokio::task::yield_now().await;
+    }
+    assert!(rounds >= REQUESTS, "{rounds} rounds");
+}

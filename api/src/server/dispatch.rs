@@ -251,15 +251,22 @@ impl App {
             Some(audit) => {
                 let bytes = response.body().whole().map_or(0, |body| body.len());
                 let _response = caller.hold_bytes(bytes);
-                // The response may be parsed for its event, even if the handler has only copied it.
-                if verb.is_read() && bytes > BRIEF_OBJECT_BYTES_MAX {
-                    self.registry.wait_for_turn(&user).await;
+                if verb.is_read() {
+                    self.wait_to_audit(&user, bytes).await;
                 }
                 audit.respond(is_long_running, response).await
             }
             None => response,
         };
         Ok(compress::apply(gzip, verb, response, &self.compressor, &user))
+    }
+
+    /// Waits for a turn if a response is long. It may be parsed for its event, even if the handler has only copied it.
+    async fn wait_to_audit(&self, user: &UserInfo, response_bytes: usize) {
+        if response_bytes > BRIEF_OBJECT_BYTES_MAX {
+            // Boxed, because it would enlarge the futures of all requests.
+            Box::pin(self.registry.wait_for_turn(user)).await;
+        }
     }
 
     /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.
@@ -375,6 +382,8 @@ impl App {
             // Catches panics, which are audited, too.
             let mut response = contain::read(None, write_threads::run(end, pin!(app.authorized(&cx, request)))).await;
             if let Some(audit) = &cx.audit {
+                let bytes = response.body().whole().map_or(0, |body| body.len());
+                app.wait_to_audit(&cx.user, bytes).await;
                 response = Arc::clone(audit).complete(false, response).await;
             }
             // After the event is written, so that a slow disk cannot collect events of clients that have disconnected.
