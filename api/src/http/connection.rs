@@ -47,10 +47,11 @@ const HTTP1_HEADERS_MAX: usize = 1_200;
 pub const UNREAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// HTTP/2 streams that a client may reset before the server has accepted them; more end the connection (CVE-2023-44487).
 pub const RESET_STREAMS_MAX: usize = 100;
-/// A connection gets GOAWAY above this [`Usage::reset_bytes`], which is 1,024 streams. Its running requests continue.
+/// A connection gets GOAWAY above this [`Usage::reset_bytes`] (1,024 streams), and its running requests continue. h2 may free reset
+/// streams only when the connection ends.
 const RESET_GOAWAY_BYTES: usize = 512 * 1024;
-/// Above this it is closed, because h2 accepts further streams until the client acknowledges a ping.
-const RESET_BYTES_MAX: usize = 2 * RESET_GOAWAY_BYTES;
+/// [`Metered`] closes a connection above this, because h2 accepts further streams until the client acknowledges a ping.
+pub(super) const RESET_BYTES_MAX: usize = 2 * RESET_GOAWAY_BYTES;
 /// A connection without a first request is closed after this time (kube-apiserver's header timeout).
 const FIRST_REQUEST_SECONDS: u64 = 32;
 /// A connection that has received this much without an authenticated request is shut down gracefully, because its input may
@@ -105,10 +106,10 @@ pub(super) async fn serve<S: Service>(
     let handler = {
         let (peer, upgraded, stop) = (Arc::clone(&peer), Arc::clone(&upgraded), stop.clone());
         service_fn(move |request: Request<hyper::body::Incoming>| {
-            if is_http2 {
-                limit_resets(&peer.usage, &stop);
-            } else {
+            if !is_http2 {
                 peer.usage.count_buffered_headers();
+            } else if peer.usage.reset_bytes() > RESET_GOAWAY_BYTES {
+                stop.cancel();
             }
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
@@ -165,16 +166,6 @@ pub(super) async fn serve<S: Service>(
     };
     if let Err(error) = outcome {
         tracing::debug!(peer = %peer.address, %error, "connection ended");
-    }
-}
-
-/// Makes a client with many reset streams open a new connection, because h2 may free them only when the old one ends.
-fn limit_resets(usage: &Usage, stop: &CancellationToken) {
-    let bytes = usage.reset_bytes();
-    if bytes > RESET_BYTES_MAX {
-        usage.close();
-    } else if bytes > RESET_GOAWAY_BYTES {
-        stop.cancel();
     }
 }
 

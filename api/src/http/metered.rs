@@ -1,6 +1,7 @@
 //! A stream that counts received and sent bytes in the [`Usage`] of its connection, and notes if the peer does not read.
 //! Input above a limit ends the connection.
 
+use crate::http::connection::RESET_BYTES_MAX;
 use crate::http::frame_counters::{FrameCounters, TRAILER_BYTES_MAX};
 use crate::http::usage::Usage;
 use std::io::{self, IoSlice};
@@ -33,6 +34,10 @@ impl<I> Metered<I> {
         let Some(counters) = &mut self.counters else { return Ok(()) };
         if counters.read(input) > TRAILER_BYTES_MAX {
             return Err(io::Error::other("the client sent too many trailers"));
+        }
+        // The service cannot check this: it does not see the streams that h2 rejects itself.
+        if counters.reset_bytes() > RESET_BYTES_MAX {
+            return Err(io::Error::other("too many streams were reset"));
         }
         counters.count_queued_frames(self.usage.bytes_since_unread_body());
         self.usage.set_retained_bytes(counters.retained_bytes());
@@ -265,6 +270,14 @@ mod tests {
         server.received(daemon::frames::PREFACE).unwrap();
         server.received(&cancelled_requests(0..100)).unwrap();
         assert!(usage.table_bytes() >= 100 * 300);
+    }
+
+    #[test]
+    fn many_resets_end_a_connection_even_if_no_request_reaches_the_service() {
+        let mut server = Metered::new((), Arc::default(), true);
+        server.received(daemon::frames::PREFACE).unwrap();
+        server.received(&cancelled_requests(0..2000)).unwrap();
+        assert!(server.received(&cancelled_requests(2000..2100)).is_err());
     }
 
     #[test]
