@@ -14,6 +14,7 @@ use ::http::request::Parts;
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
 use api_streams::{client, headers};
+use bytes::Bytes;
 use http_body_util::Full;
 
 pub(crate) const USER: &str = "X-Remote-User";
@@ -45,20 +46,28 @@ pub(crate) async fn serve(
         // Only long-running requests may wait for their body, because they have no seats.
         let body = match cx.info.is_long_running() {
             true => body,
-            false => RequestBody::boxed(Full::new(body_limit::read(body).await?)),
+            false => RequestBody::boxed(Full::new(read_counted(cx, body).await?)),
         };
         request.headers_mut().insert(HOST, extension.client.authority().try_into().map_err(forward::unreachable)?);
         let stream = extension.client.connect(registry).await.map_err(forward::unreachable)?;
         let reply = client::send(Box::new(stream), request.map(|()| body.streamed())).await;
         upgrade::relay(head, reply.map_err(forward::unreachable)?)?
     } else {
-        let body = body_limit::read(body).await?;
+        let body = read_counted(cx, body).await?;
         let response = extension.client.send(registry, request.map(|()| body)).await.map_err(forward::unreachable)?;
         client::forwarded(response).map_err(forward::unreachable)?.map(Body::boxed)
     };
     // kube-apiserver does not record these bodies, so audit policies have no exceptions for the credentials that extensions issue.
     response.extensions_mut().insert(WithoutObject);
     Ok(forward::without_redirect(response))
+}
+
+/// Reads a body, which then counts as memory of the client's connection until it is sent or dropped. An extension can respond without
+/// reading it, and the client decides how long that response takes.
+async fn read_counted(cx: &RequestContext, body: RequestBody) -> Result<Bytes, Status> {
+    let bytes = body_limit::read(body).await?;
+    let held = cx.connection.as_ref().map(|usage| usage.hold_until_dropped(bytes.len()));
+    Ok(daemon::unsent::with_guard(bytes, held))
 }
 
 /// Replaces the client's own `X-Remote-*` headers. `None` if the extension would read another identity, for example because HTTP
@@ -92,6 +101,7 @@ pub(super) fn identify(user: &UserInfo, headers: &mut HeaderMap) -> Option<()> {
 mod tests {
     use super::*;
     use crate::filters::request_info::RequestInfo;
+    use crate::http::usage::Usage;
     use crate::outbound::{Client, testing};
     use crate::registry::Settings;
     use api_storage::{ContinueKey, Storage};
@@ -112,7 +122,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_upgrade_does_not_keep_its_seats_for_an_incomplete_body() {
-        let frames = futures::stream::pending::<Result<http_body::Frame<bytes::Bytes>, std::io::Error>>();
+        let frames = futures::stream::pending::<Result<http_body::Frame<Bytes>, std::io::Error>>();
         let extension = testing::Server::start(|_, _| json!({})).await;
         let code = post_upgrade(&extension, RequestBody::boxed(StreamBody::new(frames)));
         assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(5), code).await, Ok(429));
@@ -121,7 +131,7 @@ mod tests {
     #[tokio::test]
     async fn the_body_of_an_upgrade_is_forwarded() {
         let extension = testing::Server::start(|_, _| json!("too large")).await;
-        let body = RequestBody::boxed(Full::new(bytes::Bytes::from("[1]")));
+        let body = RequestBody::boxed(Full::new(Bytes::from("[1]")));
         assert_eq!(
             post_upgrade(&extension, body_limit::buffer(body).await).await,
             413,
@@ -130,18 +140,45 @@ mod tests {
         assert_eq!(extension.take()[0].body, json!([1]));
     }
 
+    #[tokio::test]
+    async fn a_body_that_the_extension_does_not_read_counts_as_memory_of_the_connection() {
+        let extension = testing::Server::start(|_, _| json!({})).await;
+        for connection in ["keep-alive", "Upgrade"] {
+            let usage = Arc::<Usage>::default();
+            let body = RequestBody::boxed(Full::new(Bytes::from(vec![0; body_limit::BODY_BYTES_MAX])));
+            let response = post(&extension, "unread", connection, &usage, body_limit::buffer(body).await).await;
+            assert_eq!(response.as_ref().map(Response::status).ok(), Some(StatusCode::NOT_FOUND));
+            assert_eq!(usage.held_bytes(), body_limit::BODY_BYTES_MAX, "{connection}");
+            drop(response);
+            assert_eq!(usage.held_bytes(), 0, "{connection}");
+        }
+    }
+
     /// Returns the status code.
     async fn post_upgrade(extension: &testing::Server, body: RequestBody) -> u16 {
+        let response = post(extension, "console", "Upgrade", &Arc::default(), body).await;
+        response.map_or_else(|status| status.code, |response| response.status().as_u16())
+    }
+
+    /// `connection` is the value of that header.
+    async fn post(
+        extension: &testing::Server,
+        subresource: &str,
+        connection: &str,
+        usage: &Arc<Usage>,
+        body: RequestBody,
+    ) -> Result<Response<Body>, Status> {
         let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
         let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
         let registry = Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings);
         let client = Arc::new(Client::of(&extension.config("/")));
         let route = Route { group: "g.io".into(), version: "v1".into(), client, is_available: true };
-        let request = ::http::Request::post("/apis/g.io/v1/things/a/console").header("connection", "Upgrade");
-        let (head, ()) = request.header("upgrade", "SPDY/3.1").body(()).unwrap().into_parts();
+        let request = ::http::Request::post(format!("/apis/g.io/v1/things/a/{subresource}"));
+        let request = request.header("connection", connection).header("upgrade", "SPDY/3.1");
+        let (head, ()) = request.body(()).unwrap().into_parts();
         let info = RequestInfo::new(&head.method, &head.uri).unwrap();
-        let cx = RequestContext::new(info, Arc::new(UserInfo::new("jane", ["dev"])));
-        let response = serve(&route, &registry, &cx, &head, body).await;
-        response.map_or_else(|status| status.code, |response| response.status().as_u16())
+        let mut cx = RequestContext::new(info, Arc::new(UserInfo::new("jane", ["dev"])));
+        cx.connection = Some(Arc::clone(usage));
+        serve(&route, &registry, &cx, &head, body).await
     }
 }

@@ -5,13 +5,16 @@ use ::http::{Request, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body::Frame;
+use http_body_util::{BodyExt, Either, Full, StreamBody};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::task::Poll;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -35,6 +38,7 @@ pub(crate) struct Server {
 impl Server {
     /// `respond` gets the path and the body. Requests for `/hang` get no response, nor those for which it returns `"hang"`.
     /// Those for `/fail` get a 500, as do those for which it returns `"unready"`. For `"too large"` they get a 413.
+    /// Those for a path that ends with `/unread` get the beginning of a 404, and their body is not read.
     pub(crate) async fn start(respond: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> Self {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params =
@@ -50,6 +54,8 @@ impl Server {
                 .unwrap();
         let tls = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // With the large segments of the loopback interface, the kernel could buffer a whole body that is not read.
+        socket2::SockRef::from(&listener).set_tcp_mss(1400).unwrap();
         let (port, seen) = (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(Vec::new())));
         let (shared, mut task) = (Arc::new((respond, Arc::clone(&seen))), JoinSet::new());
         task.spawn(async move {
@@ -61,6 +67,13 @@ impl Server {
                     let shared = Arc::clone(&shared);
                     async move {
                         let path = request.uri().path().to_owned();
+                        if path.ends_with("/unread") {
+                            let never_ends = futures::stream::poll_fn(move |_| {
+                                let _unread = &request;
+                                Poll::<Option<Result<Frame<Bytes>, Infallible>>>::Pending
+                            });
+                            return Response::builder().status(404).body(Either::Left(StreamBody::new(never_ends)));
+                        }
                         let authorization = request.headers().get(AUTHORIZATION).cloned();
                         let body =
                             serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap_or_default();
@@ -78,7 +91,7 @@ impl Server {
                         Response::builder()
                             .status(if fails { 500 } else { status })
                             .header(CONTENT_LENGTH, length)
-                            .body(response)
+                            .body(Either::Right(response))
                     }
                 });
                 connections

@@ -67,21 +67,25 @@ pub fn guard_headers<G: Send + 'static>(headers: &mut HeaderMap, guard: impl FnO
         return;
     }
     let Some(first) = headers.values_mut().next() else { return };
-    let owner = GuardedValue { value: first.clone(), _guard: guard(bytes) };
-    if let Ok(guarded) = HeaderValue::from_maybe_shared(Bytes::from_owner(owner)) {
+    if let Ok(guarded) = HeaderValue::from_maybe_shared(with_guard(first.clone(), guard(bytes))) {
         *first = guarded;
         // Keeps the value out of the HPACK table, which would keep the guard.
         first.set_sensitive(true);
     }
 }
 
-struct GuardedValue<G> {
-    value: HeaderValue,
+/// Returns bytes that keep `guard` until they and all their slices are dropped.
+pub fn with_guard(content: impl AsRef<[u8]> + Send + 'static, guard: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Guarded { content, _guard: guard })
+}
+
+struct Guarded<C, G> {
+    content: C,
     _guard: G,
 }
 
-impl<G> AsRef<[u8]> for GuardedValue<G> {
+impl<C: AsRef<[u8]>, G> AsRef<[u8]> for Guarded<C, G> {
     fn as_ref(&self) -> &[u8] {
-        self.value.as_bytes()
+        self.content.as_ref()
     }
 }
