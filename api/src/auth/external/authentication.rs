@@ -176,13 +176,13 @@ struct Webhook {
     turns: Turns<ADDRESS_CALLS_MAX, { usize::MAX }>,
 }
 
+/// As in Go, `null` stands for an empty value.
 #[derive(Default, Deserialize)]
-#[serde(default)]
 struct ReviewedUser {
-    username: String,
-    uid: String,
+    username: Option<String>,
+    uid: Option<String>,
     groups: Option<Vec<String>>,
-    extra: Option<BTreeMap<String, Vec<String>>>,
+    extra: Option<BTreeMap<String, Option<Vec<String>>>>,
 }
 
 impl Webhook {
@@ -213,8 +213,12 @@ impl Webhook {
         let status = status
             .map_err(|error| error.to_string())
             .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
-        let user = ReviewedUser::deserialize(&status["user"]).unwrap_or_default();
-        if status["authenticated"] != true || user.username.is_empty() {
+        let user = Option::<ReviewedUser>::deserialize(&status["user"])
+            .inspect_err(|error| tracing::warn!(%error, "failed to decode the user from the token webhook"))
+            .map_err(|_| "failed to decode the user from the token webhook")?
+            .unwrap_or_default();
+        let name = user.username.unwrap_or_default();
+        if status["authenticated"] != true || name.is_empty() {
             // Do not cache errors: an attacker who overloads the webhook's backend could otherwise lock out valid tokens.
             if let Some(error) = status["error"].as_str().filter(|error| !error.is_empty()) {
                 return Err(error.to_owned());
@@ -222,8 +226,9 @@ impl Webhook {
             self.rejected.put(&review, (), 0, WEBHOOK_CACHE_TIME);
             return Ok(None);
         }
-        let named = UserInfo::new(user.username, user.groups.unwrap_or_default());
-        let user = Arc::new(UserInfo { uid: user.uid, extra: user.extra.unwrap_or_default(), ..named });
+        let named = UserInfo::new(name, user.groups.unwrap_or_default());
+        let extra = user.extra.into_iter().flatten().map(|(key, values)| (key, values.unwrap_or_default())).collect();
+        let user = Arc::new(UserInfo { uid: user.uid.unwrap_or_default(), extra, ..named });
         let verified = Verified { user, audiences: jwt::texts(&status["audiences"])?, notice: None };
         self.accepted.put(&review, verified.clone(), memory_bytes(&verified), WEBHOOK_CACHE_TIME);
         Ok(Some(verified))

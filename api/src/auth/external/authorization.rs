@@ -6,6 +6,7 @@ use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
 use crate::auth::authz::Attributes;
+use crate::auth::user::ANONYMOUS;
 use crate::outbound::Error;
 use crate::outbound::turns::{NoTurn, Turns};
 use ::http::StatusCode;
@@ -16,10 +17,12 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// Longest wait for a probe. Together with [`TIMEOUT_MAX`], it must stay below the deadline of a request.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Pauses between the attempts of a call; about those of kube-apiserver.
 const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 /// Longer reasons are cut, because they are cached.
@@ -70,6 +73,8 @@ pub(crate) struct Webhook {
     review_turns: Turns,
     /// A separate queue for long attributes. Otherwise slow failures could make ordinary requests time out and skip the webhook.
     long_turns: Turns<LONG_CALLS_MAX>,
+    /// Allows one probe at a time; see [`Self::check_health`].
+    probe_turn: Arc<Semaphore>,
 }
 
 #[derive(Deserialize)]
@@ -190,6 +195,7 @@ impl Webhook {
             request_turns: Turns::default(),
             review_turns: Turns::default(),
             long_turns: Turns::default(),
+            probe_turn: Arc::new(Semaphore::new(1)),
         })
     }
 
@@ -214,9 +220,9 @@ impl Webhook {
         if self.version.ends_with("v1beta1") {
             spec["group"] = api_machinery::value::remove(&mut spec, &["groups"]).into();
         }
-        let encode = || json!({"apiVersion": self.version, "kind": "SubjectAccessReview", "spec": spec}).to_string();
+        spec::omit_empty_fields(&mut spec);
         // Encoded again after the wait, because JSON escaping can make a review six times as large as its request.
-        if let Some(opinion) = self.without_call(&encode()) {
+        if let Some(opinion) = self.without_call(&self.encode(&spec)) {
             return Ok(opinion);
         }
         let (responses, is_long) = (self.remote.responses(), has_long_attributes(&spec));
@@ -227,7 +233,7 @@ impl Webhook {
         };
         let turn = match turn {
             Ok(turn) => Arc::new(turn),
-            Err(NoTurn::Timeout) if !is_long && self.remote.responses() == responses => {
+            Err(NoTurn::Timeout) if !is_long && !Box::pin(self.check_health(responses)).await => {
                 return Err(Error::Timeout.to_string());
             }
             // The failure policy does not apply: users could skip a webhook that denies their requests by sending many.
@@ -235,7 +241,7 @@ impl Webhook {
                 return Ok(Opinion::denial("too many requests of this user wait for an authorization webhook"));
             }
         };
-        let review = encode();
+        let review = self.encode(&spec);
         // An earlier call may have had the same review.
         if let Some(known) = self.cache.get(&review) {
             return Ok(known);
@@ -253,6 +259,27 @@ impl Webhook {
         let lifetime = if allows == Some(true) { self.allowed_time } else { self.other_time };
         self.cache.put(&review, opinion.clone(), opinion.reason.len(), lifetime);
         Ok(opinion)
+    }
+
+    fn encode(&self, spec: &Value) -> String {
+        json!({"apiVersion": self.version, "kind": "SubjectAccessReview", "spec": spec}).to_string()
+    }
+
+    /// Checks that the webhook works. Sends a probe unless a review has succeeded since [`Remote::responses`] was `before`. Without
+    /// the probe, a user could send only requests that make the webhook fail, and so get the failure policy.
+    async fn check_health(&self, before: u64) -> bool {
+        let has_succeeded = || self.remote.responses() != before;
+        let probe = async {
+            let turn = Arc::clone(&self.probe_turn).acquire_owned().await.expect("the semaphore is never closed");
+            if !has_succeeded() {
+                let spec = json!({"user": ANONYMOUS, "nonResourceAttributes": {"verb": "get", "path": "/livez"}});
+                let _ = self.call(&self.encode(&spec), &turn.into()).await;
+            }
+        };
+        if !has_succeeded() {
+            let _ = tokio::time::timeout(self.timeout.min(PROBE_WAIT_MAX), probe).await;
+        }
+        has_succeeded()
     }
 
     /// The opinion about a review that is cached or too long.

@@ -176,6 +176,21 @@ async fn a_token_is_reviewed_again_after_the_webhook_has_reported_an_error() {
 }
 
 #[tokio::test]
+async fn a_reviewed_user_may_have_nulls_but_no_wrong_types() {
+    let server = Server::start(|_, review| {
+        let uid = (review["spec"]["token"] == "number").then_some(1);
+        json!({"status": {"authenticated": true, "user": {"username": "jane", "uid": uid, "extra": {"roles": null}}}})
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    assert!(tokens.verify("null", &[]).await.unwrap().user.extra["roles"].is_empty());
+    let error = tokens.verify("number", &[]).await.unwrap_err().to_string();
+    assert!(error.contains("failed to decode the user"), "{error}");
+}
+
+#[tokio::test]
 async fn the_token_of_a_user_with_many_groups_is_reviewed_once() {
     let server = Server::start(|_, _| {
         let groups: Vec<String> = (0..1_000).map(|number| format!("CN={number},OU=Groups,DC=example,DC=com")).collect();
@@ -295,18 +310,25 @@ async fn clients_without_credentials_cause_no_calls_of_the_authorization_webhook
     }
 }
 
-/// A webhook with the failure policy NoOpinion. It allows all requests, but never responds to those of service accounts.
+/// A webhook with the failure policy NoOpinion. It allows all requests, but never responds to those of service accounts,
+/// or to a probe.
 async fn webhook_that_hangs_for_accounts() -> (Server, Box<authorization::Webhook>) {
     let server = Server::start(|_, review| match review["spec"]["user"].as_str().unwrap() {
-        user if user.starts_with("system:serviceaccount:") => json!("hang"),
+        user if user.starts_with("system:serviceaccount:") || user == "system:anonymous" => json!("hang"),
         _ => json!({"status": {"allowed": true}}),
     })
     .await;
+    let webhook = webhook_of(&server);
+    (server, webhook)
+}
+
+/// A webhook with the failure policy NoOpinion and a timeout of 30 s.
+fn webhook_of(server: &Server) -> Box<authorization::Webhook> {
     let folder = TempDir::new().unwrap();
-    let settings = Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() };
+    let settings = Settings { authorization_webhook: kubeconfig(&folder, server, "/"), ..Settings::default() };
     let link = authorization::read(&settings, &mut Files::default()).unwrap().unwrap().pop();
     let Some(Link::Webhook(webhook)) = link else { panic!("the last authorizer is the webhook") };
-    (server, webhook)
+    webhook
 }
 
 async fn ask_for_watch(webhook: &authorization::Webhook, user: UserInfo) -> Opinion {
@@ -347,6 +369,22 @@ async fn a_user_who_waits_too_long_gets_the_failure_policy_only_if_the_webhook_r
         assert_eq!(waiting.await.allows, allows);
         tokio::time::resume();
     }
+}
+
+#[tokio::test]
+async fn users_cannot_skip_an_idle_webhook_by_blocking_their_own_queue() {
+    let failure = Mutex::new(Some(json!("unready")));
+    let server = Server::start(move |_, _| failure.lock().take().unwrap_or_else(|| json!({"status": {}}))).await;
+    let (webhook, user) = (webhook_of(&server), UserInfo::new("joe", ["dev"]));
+    // As with requests for which the webhook fails or hangs.
+    let _turns = webhook.occupy(&user, false).await;
+    let mut waiting = futures::future::join_all([(); 3].map(|()| ask_for_watch(&webhook, user.clone())));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(31)).await;
+    tokio::time::resume();
+    assert!(waiting.await.iter().all(|opinion| opinion.allows == Some(false)));
+    assert_eq!(server.take().len(), 2, "the requests share a probe, which is retried");
 }
 
 #[tokio::test]

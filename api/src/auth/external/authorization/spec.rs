@@ -33,6 +33,24 @@ pub(super) fn of(attributes: &Attributes<'_>) -> Value {
     spec
 }
 
+/// Removes empty fields, as kube-apiserver does (`omitempty`). Webhook policies, for example in Rego, can test if a field exists.
+pub(super) fn omit_empty_fields(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(omit_empty_fields),
+        Value::Object(fields) => fields.retain(|name, field| match name.as_str() {
+            // Not recursive: Go keeps the empty entries of a map.
+            "extra" => *field != json!({}),
+            // The key of a requirement has no `omitempty`.
+            "key" => true,
+            _ => {
+                omit_empty_fields(field);
+                *field != "" && *field != json!([])
+            }
+        }),
+        _ => {}
+    }
+}
+
 /// The type of the variable `request`. It names all fields, because a condition with a misspelled one could skip the webhook.
 pub(super) fn cel_type() -> Type {
     let texts = || Type::list(Type::String);

@@ -8,10 +8,7 @@ async fn failing_long_reviews_let_no_request_skip_the_webhook() {
     let server =
         Server::start(move |_, review| if fits(review) { json!({"status": {"denied": true}}) } else { json!("hang") })
             .await;
-    let (folder, mut files) = (TempDir::new().unwrap(), Files::default());
-    let settings = Settings { authorization_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() };
-    let chain = authorization::read(&settings, &mut files).unwrap().unwrap();
-    let Some(Link::Webhook(webhook)) = chain.last() else { panic!("the last authorizer is the webhook") };
+    let webhook = &webhook_of(&server);
     let (user, name) = (UserInfo::new("jane", ["dev"]), "a".repeat(10_000));
     let long = Attributes::on_object(&user, "watch", "", "pods", &name);
     let ask = || Box::pin(tokio::task::unconstrained(webhook.authorize(&long)));

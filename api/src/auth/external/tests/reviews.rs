@@ -26,7 +26,19 @@ fn sent(server: &Server, selector: &str) -> Value {
 }
 
 fn requirement(key: &str, operator: &str, values: &[&str]) -> Value {
-    json!({"key": key, "operator": operator, "values": values})
+    match values {
+        [] => json!({"key": key, "operator": operator}),
+        _ => json!({"key": key, "operator": operator, "values": values}),
+    }
+}
+
+#[tokio::test]
+async fn empty_fields_reach_match_conditions_but_not_the_webhook() {
+    let (server, authorizer) = allowing("request.resourceAttributes.namespace == ''").await.unwrap();
+    assert!(permits(&authorizer, &Method::GET, "secrets", "").await);
+    let attributes = json!({"verb": "list", "version": "v1", "resource": "secrets"});
+    let spec = json!({"user": "jane", "groups": ["dev", "system:authenticated"], "resourceAttributes": attributes});
+    assert_eq!(server.take()[0].body["spec"], spec);
 }
 
 #[tokio::test]
