@@ -11,7 +11,7 @@ mod ciphers;
 pub mod connection;
 pub mod connections;
 pub mod context;
-mod delivery;
+pub(crate) mod delivery;
 pub(crate) mod forward;
 mod frame_counters;
 mod handshake;

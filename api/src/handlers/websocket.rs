@@ -4,7 +4,8 @@ use super::Call;
 use super::negotiate::Encoding;
 use crate::http::body::Kept;
 use crate::http::shared_frames::Share;
-use crate::http::{Body, upgrade};
+use crate::http::usage::Usage;
+use crate::http::{Body, delivery, upgrade};
 use ::http::{HeaderMap, Response};
 use api_machinery::status::{Status, reason};
 use api_streams::websocket::{self, Format};
@@ -14,6 +15,7 @@ use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::{Arc, Weak};
+use tokio::sync::OwnedSemaphorePermit;
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
@@ -60,9 +62,10 @@ impl Call<'_> {
         body: Body,
         split: Split,
     ) -> Result<Response<Body>, Status> {
-        let (occupied_bytes, unsent) = (body.occupied_bytes(), Arc::new(Unsent::of(&body)));
-        let kept = Arc::downgrade(&unsent);
-        let messages = stream::try_unfold(Messages { body, split, frame: Bytes::new(), unsent }, Messages::next);
+        let occupied_bytes = body.occupied_bytes();
+        let messages = Messages::new(body, split, self.cx.connection.clone().unwrap_or_default());
+        let kept = Arc::downgrade(&messages.unsent);
+        let messages = stream::try_unfold(messages, Messages::next);
         let messages = stream::iter(first.map(Ok)).chain(messages).boxed();
         let session = move |client| websocket::send_all(client, format, messages);
         let response = upgrade::switch(self.head, self.accept_websocket(protocol)?, session)?;
@@ -76,14 +79,30 @@ struct Messages {
     /// The rest of the latest frame.
     frame: Bytes,
     unsent: Arc<Unsent>,
+    usage: Arc<Usage>,
+    /// Memory of the user for the latest frame.
+    reserved: Option<OwnedSemaphorePermit>,
 }
 
 impl Messages {
+    fn new(body: Body, split: Split, usage: Arc<Usage>) -> Self {
+        let unsent = Arc::new(Unsent::of(&body));
+        Self { body, split, frame: Bytes::new(), unsent, usage, reserved: None }
+    }
+
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         while self.frame.is_empty() {
             self.unsent.set_frame(&self.frame);
+            self.reserved = None;
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             self.frame = frame.map_err(io::Error::other)?.into_data().unwrap_or_default();
+            // As for other responses; see `Delivery::count`.
+            if self.frame.is_unique() {
+                self.reserved = delivery::reserve(&self.usage, self.frame.len());
+            }
+            if self.usage.is_closed() {
+                return Err(io::Error::other("the server has closed the connection"));
+            }
             self.unsent.set_frame(&self.frame);
         }
         Ok(Some(((self.split)(&mut self.frame), self)))
@@ -128,18 +147,33 @@ fn first_protobuf_event(frame: &mut Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::BoxError;
+    use crate::http::usage::USER_RESPONSE_BYTES_MAX;
+    use http_body_util::Full;
 
     #[tokio::test]
     async fn a_large_event_is_divided_among_the_websockets_that_have_not_sent_it() {
         let event = Bytes::from(vec![b'x'; 100_000]);
-        let begin = async || {
-            let body = Body::full(event.clone());
-            let unsent = Arc::new(Unsent::of(&body));
-            Messages { body, split: first_line, frame: Bytes::new(), unsent }.next().await.unwrap().unwrap().1
-        };
+        let messages = || Messages::new(Body::full(event.clone()), first_line, Arc::default());
+        let begin = async || messages().next().await.unwrap().unwrap().1;
         let (fast, slow) = (begin().await, begin().await);
         assert_eq!(slow.unsent.kept_bytes(), 50_000);
         assert!(fast.next().await.unwrap().is_none());
         assert_eq!(slow.unsent.kept_bytes(), 100_000);
+    }
+
+    #[tokio::test]
+    async fn unshared_events_of_websockets_cannot_exceed_the_limit_of_their_user() {
+        const EVENT_BYTES: usize = 8 << 20;
+        let usage = Arc::<Usage>::default();
+        let begin = || {
+            let body = Body::boxed(Full::new(Bytes::from(vec![0; EVENT_BYTES])).map_err(BoxError::from));
+            Messages::new(body, std::mem::take, Arc::clone(&usage)).next()
+        };
+        let mut unread = Vec::new();
+        for _ in 0..USER_RESPONSE_BYTES_MAX / EVENT_BYTES {
+            unread.push(begin().await.unwrap().unwrap().1);
+        }
+        assert!(begin().await.is_err() && usage.is_closed());
     }
 }

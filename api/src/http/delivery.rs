@@ -148,7 +148,8 @@ impl Drop for Followed {
     }
 }
 
-fn reserve(usage: &Usage, bytes: usize) -> Option<OwnedSemaphorePermit> {
+/// Reserves memory of the user for a large frame, or else closes the connection.
+pub(crate) fn reserve(usage: &Usage, bytes: usize) -> Option<OwnedSemaphorePermit> {
     if bytes < RESERVED_BYTES_MIN { None } else { usage.reserve_or_close(bytes) }
 }
 

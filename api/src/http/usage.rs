@@ -40,7 +40,7 @@ const UNAUTHENTICATED_INPUT_BYTES_MAX: usize = 4 * 1024 * 1024;
 const SENT_PER_ACKNOWLEDGED_BYTE: usize = 64;
 
 /// Limit of [`Usage::reserve_or_close`]. It is above that of the periodic check, which closes the largest connections instead of the next one.
-pub(super) const USER_RESPONSE_BYTES_MAX: usize = super::connections::MEMORY_BYTES_MAX * 3 / 2;
+pub(crate) const USER_RESPONSE_BYTES_MAX: usize = super::connections::MEMORY_BYTES_MAX * 3 / 2;
 
 /// The client that a connection is counted for. `Name` is a borrowed or an owned string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
