@@ -42,7 +42,7 @@ pub async fn apply(
     info: &RequestInfo,
     headers: &mut HeaderMap,
 ) -> Result<(Arc<UserInfo>, Option<&'static str>), Status> {
-    if !headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
+    if !is_requested(headers) {
         return Ok((user, None));
     }
     let mut wanted = Identity::take(headers)?;
@@ -67,6 +67,11 @@ pub async fn apply(
         Err(status) => Some(wanted.granting_mode(authorizer, &user, info).boxed().await.ok_or(status)?),
     };
     Ok((Arc::new(wanted.user()), mode))
+}
+
+/// True if a request has impersonation headers.
+pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| name.as_str().starts_with("impersonate-"))
 }
 
 /// The identity that the headers ask for.

@@ -223,10 +223,12 @@ impl App {
         }
         let (verb, is_long_running) = (info.verb(), info.is_long_running());
         let gzip = compress::wanted(request.headers());
-        let acting = impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut())
-            .await
-            .inspect_err(count);
-        let response = match acting {
+        let acting = match self.blocked.check(&info, &user, request.headers()) {
+            // A blocked user must not cause calls of an authorization webhook.
+            Err(status) if impersonate::is_requested(request.headers()) => Err(status),
+            _ => impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut()).await,
+        };
+        let response = match acting.inspect_err(count) {
             Ok((acting, mode)) => {
                 if let Some(audit) = audit.as_ref().filter(|_| !Arc::ptr_eq(&acting, &user)) {
                     audit.impersonated(&acting, mode);
