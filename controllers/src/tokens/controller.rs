@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Accounts reconciled at a time (kube-controller-manager: `--concurrent-serviceaccount-token-syncs`).
 const WORKERS: usize = 5;
+/// A reconciliation ends after this many failed writes, because each change of a Secret of the account repeats them.
+const FAILED_WRITES_MAX: usize = 16;
 /// Longer names of accounts are truncated, which keeps the keys of the queue small. They are still too long to be valid.
 const NAME_BYTES_MAX: usize = 512;
 
@@ -70,7 +72,8 @@ impl Controller {
 
     pub(super) async fn reconcile(&self, key: &Key) -> Result<(), Error> {
         let mut account = self.account(key).await?;
-        self.drop_references(key, account.as_deref()).await?;
+        // A failed write does not stop the others: an immutable Secret, for example, can never be filled.
+        let mut failures = Vec::from_iter(self.drop_references(key, account.as_deref()).await.err());
         for secret in self.informers.token_secrets.index().in_namespace(&key.namespace) {
             if account_name(&secret) != Some(key.name.as_str()) {
                 continue;
@@ -81,17 +84,17 @@ impl Controller {
                 account = self.live_account(key).await?;
                 step = plan::plan(&secret, account.as_deref(), &self.options.root_ca_pem.borrow());
             }
-            match step {
-                Step::Nothing => {}
-                Step::Delete => self.delete(&secret).await?,
-                Step::Fill { token } => {
-                    if let Some(account) = &account {
-                        self.fill(&secret, account, token).await?;
-                    }
-                }
+            let written = match (step, &account) {
+                (Step::Delete, _) => self.delete(&secret).await,
+                (Step::Fill { token }, Some(account)) => self.fill(&secret, account, token).await,
+                (Step::Nothing | Step::Fill { .. }, _) => Ok(()),
+            };
+            failures.extend(written.err());
+            if failures.len() == FAILED_WRITES_MAX {
+                break;
             }
         }
-        Ok(())
+        failures.pop().map_or(Ok(()), Err)
     }
 
     /// Returns the account, from the server if the informer does not show it: without an account, its Secrets would be

@@ -153,3 +153,18 @@ async fn the_names_of_deleted_secrets_do_not_accumulate_while_updates_fail() {
     }
     assert_eq!(controller.gone.lock()[&key], ["bot-token"]);
 }
+
+#[tokio::test]
+async fn a_secret_that_cannot_be_written_does_not_stop_the_others_of_its_account() {
+    let server = Server::default();
+    let context = testing::context(&server.client());
+    context.informers.service_accounts.apply(account());
+    for number in 0..100 {
+        let mut secret = secret(None, json!({}));
+        secret.metadata.name = Some(number.to_string());
+        context.informers.token_secrets.apply(secret);
+    }
+    server.fail_requests(Some(422));
+    assert!(Controller::new(&context).reconcile(&Key::new("a", "bot")).await.is_err());
+    assert_eq!(server.writes().len(), 16, "the number of failed writes is limited");
+}
