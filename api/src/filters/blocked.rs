@@ -4,8 +4,8 @@
 //! rule.
 
 use crate::auth::user::{MASTERS, UserInfo};
-use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
+use crate::filters::{authorize, impersonate};
 use crate::follow::{RETRY_INTERVAL, follow};
 use crate::http::{Body, respond};
 use crate::registry::Registry;
@@ -70,6 +70,27 @@ impl Blocked {
         if self.count.load(Ordering::Relaxed) == 0 || is_exempt(info, user) {
             return Ok(());
         }
+        self.apply_rules(info, user, headers)
+    }
+
+    /// Checks the sender of a request with impersonation headers, before these cause calls of an authorization webhook. Public paths are
+    /// not exempt. Other requests pass.
+    ///
+    /// # Errors
+    /// 403 if a rule blocks the request.
+    pub(crate) fn check_impersonator(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        headers: &HeaderMap,
+    ) -> Result<(), Status> {
+        if self.count.load(Ordering::Relaxed) == 0 || user.in_group(MASTERS) || !impersonate::is_requested(headers) {
+            return Ok(());
+        }
+        self.apply_rules(info, user, headers)
+    }
+
+    fn apply_rules(&self, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
         let Some(name) = self.find(&target(info, user, headers)) else { return Ok(()) };
         let resource = GroupResource { group: info.group(), resource: info.resource() };
         let why = format!(

@@ -223,10 +223,9 @@ impl App {
         }
         let (verb, is_long_running) = (info.verb(), info.is_long_running());
         let gzip = compress::wanted(request.headers());
-        let acting = match self.blocked.check(&info, &user, request.headers()) {
-            // A blocked user must not cause calls of an authorization webhook.
-            Err(status) if impersonate::is_requested(request.headers()) => Err(status),
-            _ => impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut()).await,
+        let acting = match self.blocked.check_impersonator(&info, &user, request.headers()) {
+            Ok(()) => impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut()).await,
+            Err(status) => Err(status),
         };
         let response = match acting.inspect_err(count) {
             Ok((acting, mode)) => {

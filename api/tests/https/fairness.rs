@@ -314,8 +314,10 @@ async fn impersonation_does_not_evade_a_block() {
     let (as_bob, as_jane) = ([("impersonate-user", "bob")], [("impersonate-user", "jane")]);
     assert_eq!(client.ask(Method::GET, CONFIG_MAPS, &as_bob, Vec::new()).await.code, 403);
     // The block applies before an authorizer, which can be a webhook, is asked about the impersonation.
-    let not_granted = client.ask(Method::GET, "/api", &[as_bob[0], ("impersonate-group", "other")], Vec::new()).await;
-    assert!(not_granted.text.contains("has blocked"), "{}", not_granted.text);
+    for path in ["/api", "/version"] {
+        let not_granted = client.ask(Method::GET, path, &[as_bob[0], ("impersonate-group", "other")], Vec::new()).await;
+        assert!(not_granted.text.contains("has blocked"), "{}", not_granted.text);
+    }
     assert_eq!(admin.ask(Method::GET, CONFIG_MAPS, &as_bob, Vec::new()).await.code, 200);
     assert_eq!(admin.ask(Method::GET, "/api", &as_jane, Vec::new()).await.code, 403);
     assert_eq!(admin.post(CONFIG_MAPS, config_map("b")).await.code, 201);

@@ -155,7 +155,7 @@ async fn the_names_of_deleted_secrets_do_not_accumulate_while_updates_fail() {
 }
 
 #[tokio::test]
-async fn a_secret_that_cannot_be_written_does_not_stop_the_others_of_its_account() {
+async fn further_secrets_of_an_account_are_tried_after_a_failed_write() {
     let server = Server::default();
     let context = testing::context(&server.client());
     context.informers.service_accounts.apply(account());
