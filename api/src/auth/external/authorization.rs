@@ -276,7 +276,8 @@ impl Webhook {
                 let _ = self.call(&self.encode(&spec), &turn.into()).await;
             }
         };
-        if !has_succeeded() {
+        // With the policy Deny, the request is denied whatever the result.
+        if !has_succeeded() && !self.denies_on_failure {
             let _ = tokio::time::timeout(self.timeout.min(PROBE_WAIT_MAX), probe).await;
         }
         has_succeeded()
