@@ -98,12 +98,16 @@ impl ItemForm {
     }
 }
 
-/// Estimated memory that references to these objects keep. The samples are random, because a client could put small objects at
-/// known positions.
+/// Estimated memory that references to these objects keep.
 pub(super) fn kept_bytes(items: &[Arc<Stored>]) -> usize {
-    let step = items.len().div_ceil(MEASURED_ITEMS_MAX).max(1);
+    sampled_sum(items, MEASURED_ITEMS_MAX, Stored::kept_bytes)
+}
+
+/// Estimates the sum of `measure` over all items. The samples are random, because a client could put small objects at known positions.
+pub(super) fn sampled_sum<T>(items: &[T], samples_max: usize, measure: impl Fn(&T) -> usize) -> usize {
+    let step = items.len().div_ceil(samples_max).max(1);
     let mut random = rand::rng();
-    items.chunks(step).map(|part| part.len() * part[random.random_range(0..part.len())].kept_bytes()).sum()
+    items.chunks(step).map(|part| part.len() * measure(&part[random.random_range(0..part.len())])).sum()
 }
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ impl http_body::Body for WatchBody {
             if let Some(tables) = &mut this.tables
                 && let Some(frame) = ready!(tables.poll(cx))
             {
-                this.memory.set_events(this.rest.as_slice());
+                this.memory.set_unsent(this.rest.as_slice());
                 return Poll::Ready(Some(frame.map(Frame::data).map_err(BoxError::from)));
             }
             if !ready!(this.poll_events(cx)) {
@@ -194,7 +194,7 @@ impl http_body::Body for WatchBody {
         }
         let Some(first) = this.rest.next() else { return Poll::Ready(None) };
         let frame = this.join(&first);
-        this.memory.set_events(this.rest.as_slice());
+        this.memory.set_unsent(this.rest.as_slice());
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 

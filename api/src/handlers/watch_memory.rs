@@ -1,13 +1,18 @@
 //! The memory of the events that a watch has taken, while they wait for a turn, a conversion or the client.
 
+use super::list_body::sampled_sum;
 use crate::http::body::Kept;
 use api_storage::{Watch, WatchItem};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-/// Events from the cache count only if they have an object of at least this length. The others add up to about 64 KiB per batch.
-const COUNTED_BYTES_MIN: usize = 16 * 1024;
+/// Events with an object of at least this length always count.
+const LARGE_BYTES_MIN: usize = 16 * 1024;
+/// Smaller events count if their total in a batch exceeds this, as after the expiry of a lease.
+const UNCOUNTED_BYTES_MAX: usize = 128 * 1024;
+/// Small events that are measured to estimate the memory of all of them. Thousands of watches can have such a batch.
+const MEASURED_EVENTS_MAX: usize = 8;
 
 /// Counts as memory of the connection. It is 0 while the watch waits for events.
 #[derive(Default)]
@@ -19,11 +24,36 @@ struct Batch {
     unshared_bytes: usize,
     /// Large events. They are measured on demand, because the share of this watch grows when the cache or other watches drop them.
     large: Vec<Weak<WatchItem>>,
+    /// The other events, if they exceed [`UNCOUNTED_BYTES_MAX`].
+    small: Vec<Weak<WatchItem>>,
+    small_bytes: usize,
+    /// Number of the [`Watch::withheld`] events that were added. Adding all of them again at each poll would take quadratic time.
+    withheld: usize,
+}
+
+impl Batch {
+    fn new(unshared_bytes: usize) -> Self {
+        Self { unshared_bytes, ..Self::default() }
+    }
+
+    /// Adds the events from `start` on. The earlier ones were added before.
+    fn add(&mut self, items: &[Arc<WatchItem>], start: usize) {
+        for item in &items[start..] {
+            match object_bytes(item) {
+                LARGE_BYTES_MIN.. => self.large.push(Arc::downgrade(item)),
+                bytes => self.small_bytes += bytes,
+            }
+        }
+        if self.small_bytes > UNCOUNTED_BYTES_MAX {
+            let new = if self.small.is_empty() { items } else { &items[start..] };
+            self.small.extend(new.iter().filter(|item| !is_large(item)).map(Arc::downgrade));
+        }
+    }
 }
 
 impl WatchMemory {
     pub(super) fn new(watch: &Watch) -> Self {
-        Self(Mutex::new(Batch { unshared_bytes: watch.unshared_bytes(), large: Vec::new() }))
+        Self(Mutex::new(Batch::new(watch.unshared_bytes())))
     }
 
     /// Calls [`Watch::poll_batch`], and counts the result instead of the previous batch.
@@ -34,13 +64,30 @@ impl WatchMemory {
         items: &mut Vec<Arc<WatchItem>>,
     ) -> Poll<bool> {
         let polled = watch.poll_batch(cx, items);
-        *self.0.lock() = Batch { unshared_bytes: watch.unshared_bytes(), large: large_events(items) };
+        let mut batch = self.0.lock();
+        let withheld = watch.withheld();
+        if batch.withheld == 0 || withheld.len() < batch.withheld {
+            *batch = Batch::default();
+        }
+        let start = std::mem::replace(&mut batch.withheld, withheld.len());
+        batch.add(if withheld.is_empty() { items } else { withheld }, start);
+        batch.unshared_bytes = watch.unshared_bytes();
         polled
     }
 
-    /// Replaces the counted events, after they were converted or some of them were sent.
+    /// Replaces the counted events, after they were converted.
     pub(super) fn set_events(&self, items: &[Arc<WatchItem>]) {
-        self.0.lock().large = large_events(items);
+        let mut batch = self.0.lock();
+        *batch = Batch::new(batch.unshared_bytes);
+        batch.add(items, 0);
+    }
+
+    /// Counts only the end of the batch, after a frame was sent.
+    pub(super) fn set_unsent(&self, rest: &[Arc<WatchItem>]) {
+        let mut batch = self.0.lock();
+        batch.large = rest.iter().filter(|item| is_large(item)).map(Arc::downgrade).collect();
+        let sent = batch.small.len().saturating_sub(rest.len() - batch.large.len());
+        batch.small.drain(..sent);
     }
 }
 
@@ -51,15 +98,20 @@ impl Kept for WatchMemory {
             item.upgrade().map_or(0, |item| item.kept_bytes() / owners)
         };
         let batch = self.0.lock();
+        let large_bytes: usize = batch.large.iter().map(share).sum();
+        // The watch and this batch each have a reference to every event.
+        let references_bytes = 2 * size_of_val(&batch.small[..]);
+        let small_bytes = sampled_sum(&batch.small, MEASURED_EVENTS_MAX, share) + references_bytes;
         // The maximum, not the sum: both numbers include the events from the store's history.
-        batch.large.iter().map(share).sum::<usize>().max(batch.unshared_bytes)
+        (large_bytes + small_bytes).max(batch.unshared_bytes)
     }
 }
 
-fn large_events(items: &[Arc<WatchItem>]) -> Vec<Weak<WatchItem>> {
-    items.iter().filter(|item| is_large(item)).map(Arc::downgrade).collect()
+fn is_large(item: &WatchItem) -> bool {
+    object_bytes(item) >= LARGE_BYTES_MIN
 }
 
-fn is_large(item: &WatchItem) -> bool {
-    item.object().into_iter().chain(item.previous()).any(|state| state.json_bytes_max() >= COUNTED_BYTES_MIN)
+/// The length of the larger state of an event.
+fn object_bytes(item: &WatchItem) -> usize {
+    item.object().into_iter().chain(item.previous()).map(|state| state.json_bytes_max()).max().unwrap_or(0)
 }

@@ -39,7 +39,7 @@ const BATCH_ITEMS_MAX: usize = 64;
 /// Maximum number of consecutive steps without an item (for example when a selector matches little of a long history) before
 /// the task yields.
 const FRUITLESS_STEPS_MAX: usize = 64;
-/// Limit for the work between two yields of the task. Each step and each change from the cache counts once per condition of
+/// Limit for the work between two yields of the task. Each step and each change counts once per condition of
 /// the watch's selectors. At the limit, the watch waits for a turn.
 const TURN_CONDITIONS_MAX: usize = 500;
 /// An idle watch with more conditions waits for a turn before it matches a new change, because one write can wake thousands of watches.
@@ -53,6 +53,8 @@ pub struct Watch {
     revision: i64,
     /// Items not yet returned by the [`Stream`] interface.
     ready: VecDeque<Arc<WatchItem>>,
+    /// See [`Self::withheld`].
+    withheld: Vec<Arc<WatchItem>>,
     timer: Option<Timer>,
     /// A bookmark is to be sent as soon as the watch has caught up.
     bookmark_due: bool,
@@ -62,6 +64,8 @@ pub struct Watch {
     turn_conditions: usize,
     /// True if the last poll found nothing to do.
     is_idle: bool,
+    /// See [`Self::has_returned_initial_events`].
+    is_batch_initial: bool,
     /// See [`Source::wait_to_scan`].
     next_turn: Option<JoinSet<()>>,
 }
@@ -130,11 +134,13 @@ impl Watch {
             state,
             revision,
             ready,
+            withheld: Vec::new(),
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
             unshared_bytes,
             turn_conditions: 0,
             is_idle: false,
+            is_batch_initial: false,
             next_turn: None,
         })
     }
@@ -148,6 +154,16 @@ impl Watch {
     /// True until the initial events are delivered. They are not in revision order, so a client cannot resume between them.
     pub fn is_initializing(&self) -> bool {
         matches!(self.state, State::Initial(_))
+    }
+
+    /// True if the items of the last poll were initial events.
+    pub fn has_returned_initial_events(&self) -> bool {
+        self.is_batch_initial
+    }
+
+    /// True if the last poll was pending because the watch waits for a turn to match further events.
+    pub fn waits_for_turn(&self) -> bool {
+        self.next_turn.is_some()
     }
 
     /// True if the next events come from the store's history, because the cache no longer has them. False without a cache.
@@ -175,6 +191,12 @@ impl Watch {
         self.unshared_bytes
     }
 
+    /// Matched items that are not returned yet, because their revision or response of the store is only partly matched. A client cannot
+    /// resume within a revision, so they are returned when it is complete.
+    pub fn withheld(&self) -> &[Arc<WatchItem>] {
+        &self.withheld
+    }
+
     /// Appends all items that are ready to `items`, so that the caller can send them in one write. Returns `Ready(false)`
     /// when the watch is over.
     pub fn poll_batch(&mut self, context: &mut Context<'_>, items: &mut Vec<Arc<WatchItem>>) -> Poll<bool> {
@@ -187,6 +209,7 @@ impl Watch {
             self.next_turn = None;
         }
         let before = items.len();
+        self.is_batch_initial = false;
         self.unshared_bytes = self.state.list_bytes();
         let due = self.timer.as_mut().map_or(Due::Nothing, |timer| timer.poll(context));
         match due {
@@ -205,6 +228,7 @@ impl Watch {
             if must_yield || self.turn_conditions >= TURN_CONDITIONS_MAX {
                 break;
             }
+            self.is_batch_initial = self.is_initializing();
             let Poll::Ready(goes_on) = self.step(context, items) else {
                 (self.turn_conditions, self.is_idle) = (0, true);
                 return Poll::Pending;
@@ -273,16 +297,20 @@ impl Watch {
         };
         let mut taken = ChangeBatch::new();
         let conditions = self.source.scope.predicate.conditions();
-        let wanted = TURN_CONDITIONS_MAX / conditions.max(1);
-        let (ahead, revision) = cache.take(subscription, wanted, &mut taken, context.waker());
+        let (ahead, revision) = cache.take(subscription, self.source.step_changes_max(), &mut taken, context.waker());
         self.turn_conditions += conditions * taken.len();
+        // If the watch began at a revision that the cache had not reached, skip the changes up to it.
+        let new = taken.iter().filter(|change| change.revision() > self.revision);
+        let matched = new.filter_map(|change| change.item_for(&self.source.scope.predicate));
         match ahead {
             TakeOutcome::Changes => {
-                // If the watch began at a revision that the cache had not reached, skip the changes up to it.
-                for change in taken.iter().filter(|change| change.revision() > self.revision) {
-                    items.extend(change.item_for(&self.source.scope.predicate));
-                }
+                items.extend(std::mem::take(&mut self.withheld));
+                items.extend(matched);
                 self.revision = taken.last().map_or(0, |last| last.revision()).max(self.revision);
+                Poll::Ready(true)
+            }
+            TakeOutcome::Partial => {
+                self.withheld.extend(matched);
                 Poll::Ready(true)
             }
             TakeOutcome::Nothing => {
@@ -297,6 +325,7 @@ impl Watch {
             }
             TakeOutcome::Lost => {
                 cache.unsubscribe(subscription);
+                self.withheld = Vec::new();
                 self.state = State::Opening(self.source.open_history(self.revision));
                 Poll::Ready(true)
             }
@@ -307,16 +336,21 @@ impl Watch {
         let State::History(history) = &mut self.state else {
             return Poll::Ready(true);
         };
-        let before = items.len();
-        let Poll::Ready(step) = history.poll(context, &self.source, self.revision, items) else {
+        let Poll::Ready(step) = history.poll(context, &self.source, self.revision, &mut self.withheld) else {
             self.unshared_bytes = history.waiting_bytes();
             return Poll::Pending;
         };
         match step {
-            Ok(Step::Delivered { revision, bytes }) => {
+            Ok(Step::Partial) => {
+                self.turn_conditions = TURN_CONDITIONS_MAX;
+                return Poll::Ready(true);
+            }
+            Ok(Step::Delivered { revision, bytes, changes }) => {
                 self.revision = revision.max(self.revision);
-                if items.len() > before {
+                self.turn_conditions += self.source.scope.predicate.conditions() * changes;
+                if !self.withheld.is_empty() {
                     self.unshared_bytes = bytes;
+                    items.extend(std::mem::take(&mut self.withheld));
                 }
             }
             Ok(Step::CaughtUp(revision)) => {
@@ -330,6 +364,8 @@ impl Watch {
                 return Poll::Ready(true);
             }
             Err(error) => {
+                // The events before a damaged one are still delivered.
+                items.append(&mut self.withheld);
                 self.fail(&error, items);
                 return Poll::Ready(true);
             }
@@ -380,10 +416,16 @@ impl Watch {
             cache.unsubscribe(subscription);
         }
         self.state = State::Ended;
+        self.withheld = Vec::new();
     }
 }
 
 impl Source {
+    /// The number of changes that one step may match. Without selectors there is no limit.
+    fn step_changes_max(&self) -> usize {
+        TURN_CONDITIONS_MAX.checked_div(self.scope.predicate.conditions()).map_or(usize::MAX, |changes| changes.max(1))
+    }
+
     /// Starts a task that ends after a turn among the watches of the same owner. Open watches have no seats, so thousands of them
     /// could otherwise stay ahead of all requests in the queue of the runtime. Without a task, a watch that is not polled would keep its turn.
     fn wait_to_scan(&self) -> JoinSet<()> {

@@ -1,8 +1,12 @@
 //! The two groups of events: one stored object under two sets of names.
 
 use super::Server;
+use super::watches::Events;
 use ::http::Method;
 use serde_json::json;
+use std::sync::Arc;
+use store_client::{MemoryStore, Store};
+use store_types::etcdserverpb::LeaseRevokeRequest;
 
 const OLD: &str = "/api/v1/namespaces/default/events";
 const NEW: &str = "/apis/events.k8s.io/v1/namespaces/default/events";
@@ -103,5 +107,36 @@ async fn the_newer_group_is_also_strict_for_apply_and_create_by_put() {
     let headers = [("content-type", "application/apply-patch+yaml")];
     for (config, code) in [(&odd, 422), (&event("a"), 201), (&event("a"), 200), (&odd, 422)] {
         server.send(Method::PATCH, &path, &headers, config.to_string()).await.expect(code);
+    }
+}
+
+#[tokio::test]
+async fn small_events_that_expire_at_once_count_as_memory_of_an_unread_watch() {
+    const EVENTS: usize = 200;
+    const PADDING_BYTES: usize = 10_000;
+    // With a selector, the watch keeps the events that it has matched while it waits for its next turn.
+    for selector in ["", "!a,!b,!c,!d"] {
+        let store = Arc::new(MemoryStore::new());
+        let server = Server::on(Arc::clone(&store), |registry| registry).await;
+        for number in 0..EVENTS {
+            let mut event = event(&format!("e{number}"));
+            event["metadata"]["annotations"] = json!({"padding": "x".repeat(PADDING_BYTES)});
+            server.post(NEW, &event).await.expect(201);
+        }
+        let list = server.get(OLD).await.expect(200);
+        let revision = list["metadata"]["resourceVersion"].as_str().unwrap();
+        let path = format!("{OLD}?watch=1&resourceVersion={revision}&labelSelector={selector}");
+        let mut events = Events::open(&server, &path, "*/*").await;
+        let kept = events.body.kept().and_then(|kept| kept.upgrade()).expect("a counter");
+        let id = store.lease_leases(Default::default()).await.unwrap().leases[0].id;
+        store.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+        // Waits until the cache has the deletions.
+        server.get(OLD).await.expect(200);
+        let delivered = usize::from(futures::FutureExt::now_or_never(events.next()).is_some());
+        assert!(kept.kept_bytes() > EVENTS * PADDING_BYTES / 8, "{selector}: {}", kept.kept_bytes());
+        for _ in delivered..EVENTS {
+            assert_eq!(events.next().await.expect("an event")["type"], "DELETED");
+        }
+        assert_eq!(kept.kept_bytes(), 0);
     }
 }

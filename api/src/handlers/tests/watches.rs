@@ -19,7 +19,7 @@ use store_client::MemoryStore;
 
 /// A watch that is being read.
 pub(super) struct Events {
-    body: crate::http::Body,
+    pub(super) body: crate::http::Body,
     ready: VecDeque<Value>,
 }
 

@@ -31,7 +31,7 @@ const WINDOW_BYTES_PER_VALUE: usize = 64 << 10;
 /// The limit never grows beyond this.
 const LARGE_WINDOW_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of changes that one call of [`Window::take`] returns, so that a slow watcher does not hold the lock for
-/// long. A revision is never split, even if it has more changes.
+/// long. This limit never splits a revision.
 const TAKE_CHANGES_MAX: usize = 64;
 /// The same limit for the size of their objects: a watcher keeps what it has taken in memory while its client does not read.
 const TAKE_BYTES_MAX: usize = 64 * 1024;
@@ -50,8 +50,10 @@ pub(crate) struct Cursor {
 /// Result of [`Window::take`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TakeOutcome {
-    /// Changes were taken.
+    /// Changes were taken, up to the end of a revision.
     Changes,
+    /// Only a part of one revision was taken; the next call continues it.
+    Partial,
     /// There are no new changes; the waker is registered.
     Nothing,
     /// The next change is no longer in the window.
@@ -165,7 +167,8 @@ impl Window {
         cursor.next < self.topics.topic(cursor.topic).end()
     }
 
-    /// Moves up to `wanted` changes to `taken`, but whole revisions only. Registers the waker if there are none.
+    /// Moves up to `wanted` changes to `taken`, which must be empty. Takes whole revisions, unless the next one alone has more
+    /// changes than that. Registers the waker if there are none.
     pub(crate) fn take(
         &mut self,
         cursor: &mut Cursor,
@@ -182,20 +185,29 @@ impl Window {
             return TakeOutcome::Nothing;
         }
         let skip = (cursor.next - topic.base) as usize;
-        let (mut last, mut bytes) = (None, 0);
+        let (mut last, mut bytes, mut complete) = (None, 0, 0);
+        let mut outcome = TakeOutcome::Changes;
         for change in topic.log.range(skip..) {
             // An event also keeps the replaced state, which can be far larger.
             let previous_bytes = change.previous().map_or(0, |previous| previous.envelope().len());
             bytes += change.object().envelope().len().max(previous_bytes);
-            let is_full = !taken.is_empty() && (taken.len() >= wanted.min(TAKE_CHANGES_MAX) || bytes > TAKE_BYTES_MAX);
-            if is_full && last != Some(change.revision()) {
+            if last != Some(change.revision()) {
+                complete = taken.len();
+                if complete > 0 && (complete >= wanted.min(TAKE_CHANGES_MAX) || bytes > TAKE_BYTES_MAX) {
+                    break;
+                }
+            } else if taken.len() >= wanted {
+                match complete {
+                    0 => outcome = TakeOutcome::Partial,
+                    _ => taken.truncate(complete),
+                }
                 break;
             }
             last = Some(change.revision());
             taken.push(Arc::clone(change));
         }
         cursor.next += taken.len() as u64;
-        TakeOutcome::Changes
+        outcome
     }
 
     /// Collects all wakers, before the window is replaced.

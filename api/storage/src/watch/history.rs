@@ -69,14 +69,19 @@ pub(crate) struct History {
     shared_bytes: usize,
     /// The [`cost_bytes`] of the events since the last [`Self::end_turn`].
     turn_bytes: usize,
-    /// A response with a costly event, and the task that waits for its turn. A watch that is not polled would block the queue.
-    waiting: Option<(WatchEvent, JoinSet<()>)>,
+    /// A response that is not completely matched, and the number of its events that are.
+    current: Option<(WatchEvent, usize)>,
+    /// The task that waits for a turn, if the next step has a costly event. A watch that is not polled would block the queue.
+    turn: Option<JoinSet<()>>,
 }
 
 /// Result of [`History::poll`].
 pub(crate) enum Step {
     /// Items up to this revision were appended. They and the events that the store has read ahead keep `bytes` in memory.
-    Delivered { revision: i64, bytes: usize },
+    /// The step has matched `changes` events.
+    Delivered { revision: i64, bytes: usize, changes: usize },
+    /// Items were appended, but the response has further events, which can belong to the same revision.
+    Partial,
     /// All events up to this revision have been delivered.
     CaughtUp(i64),
     /// The store ended the watch; it can be resumed.
@@ -92,7 +97,7 @@ impl History {
     ) -> store_client::Result<Self> {
         let handle = store.watch(watch_request(range, revision.saturating_add(1), true)).await?;
         let marks = progress.is_trusted_for_new_watch(store).await?;
-        let history = Self { handle, marks, shared_bytes: 0, turn_bytes: 0, waiting: None };
+        let history = Self { handle, marks, shared_bytes: 0, turn_bytes: 0, current: None, turn: None };
         // The progress mark arrives after the history and shows that the watch has caught up.
         history.request_progress();
         Ok(history)
@@ -110,15 +115,15 @@ impl History {
 
     /// This watch's share of the memory of the events that wait for a turn.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        let Some((response, _)) = &self.waiting else { return 0 };
-        let WatchEvent::Events { events, .. } = response else { return 0 };
-        (response.memory_bytes() + self.handle.buffered_bytes()) / Arc::strong_count(events)
+        self.current.as_ref().map_or(0, |(response, _)| share_bytes(response, self.handle.buffered_bytes()))
     }
 
-    /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch.
+    /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch, and its
+    /// share of a response that it has begun.
     pub(crate) fn end_turn(&mut self) -> usize {
         self.turn_bytes = 0;
-        self.handle.buffered_bytes().saturating_sub(std::mem::take(&mut self.shared_bytes))
+        let begun_bytes = self.current.as_ref().map_or(0, |(response, _)| share_bytes(response, 0));
+        begun_bytes + self.handle.buffered_bytes().saturating_sub(std::mem::take(&mut self.shared_bytes))
     }
 
     /// Appends the next items. `delivered` is the revision up to which the watch has delivered its events.
@@ -129,25 +134,28 @@ impl History {
         delivered: i64,
         items: &mut Vec<Arc<WatchItem>>,
     ) -> Poll<Result<Step, StorageError>> {
-        let response = std::task::ready!(self.poll_response(context, source));
-        let bytes = response.as_ref().map_or(0, WatchEvent::memory_bytes) + self.handle.buffered_bytes();
+        let Some((response, start)) = std::task::ready!(self.poll_response(context, source)) else {
+            return Poll::Ready(Ok(Step::Broken));
+        };
+        let bytes = response.memory_bytes() + self.handle.buffered_bytes();
         let step = match response {
-            None => Step::Broken,
-            Some(WatchEvent::Created { .. }) => Step::Delivered { revision: delivered, bytes: 0 },
-            Some(WatchEvent::Progress { revision }) => Step::CaughtUp(revision),
-            Some(WatchEvent::Canceled { compact_revision, .. }) if compact_revision > 0 => {
+            WatchEvent::Created { .. } => Step::Delivered { revision: delivered, bytes: 0, changes: 0 },
+            WatchEvent::Progress { revision } => Step::CaughtUp(revision),
+            WatchEvent::Canceled { compact_revision, .. } if compact_revision > 0 => {
                 let expired = StorageError::WatchExpired { requested: delivered, oldest: compact_revision };
                 return Poll::Ready(Err(expired));
             }
-            Some(WatchEvent::Canceled { .. }) => Step::Broken,
-            Some(WatchEvent::Events { events, .. }) => {
+            WatchEvent::Canceled { .. } => Step::Broken,
+            WatchEvent::Events { events, revision } => {
                 if Arc::strong_count(&events) > 1 {
                     self.shared_bytes = self.handle.buffered_bytes();
                 }
                 let now = Instant::now();
                 let mut last = delivered;
                 let reader = source.hub.encryption.reader(&source.resource);
-                for event in events.iter() {
+                let step = step_events(&events, start, source);
+                let changes = step.len();
+                for event in step {
                     self.turn_bytes += cost_bytes(event, &source.scope.predicate);
                     let change = match change(&reader, event, now) {
                         Ok(change) => change,
@@ -158,26 +166,31 @@ impl History {
                         items.extend(change.item_for(&source.scope.predicate));
                     }
                 }
-                Step::Delivered { revision: last, bytes }
+                if start + changes < events.len() {
+                    self.current = Some((WatchEvent::Events { events, revision }, start + changes));
+                    return Poll::Ready(Ok(Step::Partial));
+                }
+                Step::Delivered { revision: last, bytes, changes }
             }
         };
         Poll::Ready(Ok(step))
     }
 
-    /// The next response of the store, after a turn if it has a costly event.
-    fn poll_response(&mut self, context: &mut Context<'_>, source: &Source) -> Poll<Option<WatchEvent>> {
-        if self.waiting.is_none() {
-            match std::task::ready!(self.handle.poll_next_unpin(context)) {
-                Some(response) if is_costly(&response, &source.scope.predicate) => {
-                    self.waiting = Some((response, wait_for_turn(source)))
-                }
-                response => return Poll::Ready(response),
-            }
+    /// The response for the next step and the position in it, after a turn if that step has a costly event.
+    fn poll_response(&mut self, context: &mut Context<'_>, source: &Source) -> Poll<Option<(WatchEvent, usize)>> {
+        if self.current.is_none() {
+            self.current = std::task::ready!(self.handle.poll_next_unpin(context)).map(|response| (response, 0));
         }
-        if self.waiting.as_mut().is_some_and(|(_, turn)| turn.poll_join_next(context).is_pending()) {
+        if self.turn.is_none()
+            && self.current.as_ref().is_some_and(|(response, start)| is_costly(response, *start, source))
+        {
+            self.turn = Some(wait_for_turn(source));
+        }
+        if self.turn.as_mut().is_some_and(|turn| turn.poll_join_next(context).is_pending()) {
             return Poll::Pending;
         }
-        Poll::Ready(self.waiting.take().map(|(response, _)| response))
+        self.turn = None;
+        Poll::Ready(self.current.take())
     }
 }
 
@@ -192,9 +205,20 @@ fn wait_for_turn(source: &Source) -> JoinSet<()> {
     task
 }
 
-fn is_costly(response: &WatchEvent, predicate: &Predicate) -> bool {
+/// The memory of a response and `further_bytes`, divided among the watches that have this response.
+fn share_bytes(response: &WatchEvent, further_bytes: usize) -> usize {
+    let WatchEvent::Events { events, .. } = response else { return 0 };
+    (response.memory_bytes() + further_bytes) / Arc::strong_count(events)
+}
+
+/// The events that one step matches.
+fn step_events<'a>(events: &'a [Event], start: usize, source: &Source) -> &'a [Event] {
+    &events[start..events.len().min(start.saturating_add(source.step_changes_max()))]
+}
+
+fn is_costly(response: &WatchEvent, start: usize, source: &Source) -> bool {
     let WatchEvent::Events { events, .. } = response else { return false };
-    events.iter().any(|event| cost_bytes(event, predicate) > TURN_BYTES_MAX)
+    step_events(events, start, source).iter().any(|event| cost_bytes(event, &source.scope.predicate) > TURN_BYTES_MAX)
 }
 
 /// The [`Predicate::read_cost_bytes`] of both states.

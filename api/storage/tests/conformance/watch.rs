@@ -1,10 +1,14 @@
 //! Events that a watch delivers.
 
-use crate::support::{Fixture, NAMESPACE, assert_silent, by_field, by_label, next, next_text, text};
-use api_storage::{Predicate, WatchOptions, WatchStart};
+use crate::support::{Fixture, NAMESPACE, assert_silent, by_field, by_label, fields, next, next_text, pod, text};
+use api_storage::{NewObject, Predicate, Watch, WatchOptions, WatchStart};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+use store_client::Store;
+use store_types::etcdserverpb::LeaseRevokeRequest;
 
 fn selecting(namespace: Option<&str>, predicate: Predicate) -> WatchOptions {
     WatchOptions { namespace: namespace.map(str::to_owned), predicate, ..Default::default() }
@@ -267,5 +271,76 @@ async fn an_idle_watch_with_a_long_selector_waits_for_a_turn_before_it_matches_a
             batch.await;
         }
         assert_eq!(items.len(), 1);
+    }
+}
+
+const EXPIRING_OBJECTS: usize = 100;
+
+/// A watch with 100 conditions that has matched the beginning of a revision, in which a lease has deleted many objects.
+async fn watch_within_an_expiry(fixture: &Fixture, timeout: Option<Duration>) -> Watch {
+    let mut revision = 0;
+    for number in 0..EXPIRING_OBJECTS {
+        let name = format!("p{number:03}");
+        let value = pod(NAMESPACE, &name, "", json!({}));
+        let object = NewObject { value: &value, fields: fields(&value) };
+        let created = fixture.pods.create(Some(NAMESPACE), &name, object, Some(Duration::from_secs(3600))).await;
+        revision = created.unwrap().resource_version();
+    }
+    let selector: Vec<String> = (0..100).map(|label| format!("!l{label}")).collect();
+    let options = selecting(Some(NAMESPACE), by_label(&selector.join(",")));
+    let options = WatchOptions { start: WatchStart::From(revision), timeout, bookmarks: timeout.is_some(), ..options };
+    let mut watch = fixture.watch_with(options).await;
+    let id = fixture.flaky.lease_leases(Default::default()).await.unwrap().leases[0].id;
+    fixture.flaky.lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
+    for _ in 0..5 {
+        // With the paused clock, this returns when the cache and the turns are idle.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        let mut items = Vec::new();
+        assert!(watch.poll_batch(&mut Context::from_waker(Waker::noop()), &mut items).is_pending());
+        assert_eq!((items.len(), watch.revision()), (0, revision));
+    }
+    watch
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_revision_is_matched_in_turns_and_delivered_at_once() {
+    for fixture in Fixture::both() {
+        let (mut watch, mut items) = (watch_within_an_expiry(&fixture, None).await, Vec::new());
+        assert!(std::future::poll_fn(|context| watch.poll_batch(context, &mut items)).await);
+        let names: Vec<_> = items.iter().map(|item| item.object().unwrap().name()).collect();
+        assert_eq!(names, (0..EXPIRING_OBJECTS).map(|number| format!("p{number:03}")).collect::<Vec<_>>());
+        assert_silent(&mut watch).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_leaves_the_window_within_a_revision_gets_its_events_once() {
+    let fixture = Fixture::cached();
+    let mut watch = watch_within_an_expiry(&fixture, None).await;
+    // More than the 16 MiB of the window.
+    for number in 0..20 {
+        let name = format!("large-{number}");
+        let mut value = pod("other", &name, "", json!({}));
+        value["message"] = json!("x".repeat(1 << 20));
+        let object = NewObject { value: &value, fields: fields(&value) };
+        fixture.pods.create(Some("other"), &name, object, None).await.unwrap();
+    }
+    fixture.pods.catch_up().await.unwrap();
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert!(futures::poll!(watch.next()).is_pending() && watch.is_behind_cache());
+    for number in 0..EXPIRING_OBJECTS {
+        assert_eq!(next(&mut watch).await.object().unwrap().name(), format!("p{number:03}"));
+    }
+    assert_silent(&mut watch).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_times_out_within_a_revision_ends_with_a_bookmark_before_it() {
+    for fixture in Fixture::both() {
+        let mut watch = watch_within_an_expiry(&fixture, Some(Duration::from_secs(10))).await;
+        let revision = watch.revision();
+        tokio::time::sleep(Duration::from_secs(11)).await;
+        let items: Vec<_> = watch.by_ref().collect().await;
+        assert!(matches!(&items[..], [bookmark] if bookmark.object().is_none() && bookmark.revision() == revision));
     }
 }

@@ -59,6 +59,7 @@ impl Rig {
             let mut taken = ChangeBatch::new();
             match self.window.take(cursor, usize::MAX, &mut taken, waker) {
                 TakeOutcome::Changes => revisions.extend(taken.iter().map(|change| change.revision())),
+                TakeOutcome::Partial => unreachable!("all changes are wanted"),
                 TakeOutcome::Nothing => return Some(revisions),
                 TakeOutcome::Lost => return None,
             }
@@ -184,7 +185,7 @@ async fn only_old_changes_are_dropped_below_the_memory_limit() {
 }
 
 #[tokio::test]
-async fn a_batch_never_splits_a_revision() {
+async fn the_limit_of_a_batch_never_splits_a_revision() {
     let mut rig = Rig::new();
     let mut cursor = rig.window.subscribe(&TopicKey::All, 10).unwrap();
     for revision in [11, 12] {
@@ -197,6 +198,21 @@ async fn a_batch_never_splits_a_revision() {
         assert_eq!(rig.window.take(&mut cursor, usize::MAX, &mut taken, Waker::noop()), TakeOutcome::Changes);
         assert_eq!(taken.len(), TAKE_CHANGES_MAX + 10);
         assert!(taken.iter().all(|change| change.revision() == revision));
+    }
+}
+
+#[tokio::test]
+async fn a_revision_is_split_only_if_it_has_more_changes_than_are_wanted() {
+    use TakeOutcome::{Changes, Partial};
+    let mut rig = Rig::new();
+    let mut cursor = rig.window.subscribe(&TopicKey::All, 10).unwrap();
+    for revision in [11, 12, 12, 12, 12, 13, 14, 14, 14] {
+        rig.push_at("a", "", revision, 0);
+    }
+    for expected in [(Changes, vec![11]), (Partial, vec![12; 3]), (Changes, vec![12, 13]), (Changes, vec![14; 3])] {
+        let mut taken = ChangeBatch::new();
+        let outcome = rig.window.take(&mut cursor, 3, &mut taken, Waker::noop());
+        assert_eq!((outcome, taken.iter().map(|change| change.revision()).collect()), expected);
     }
 }
 
