@@ -59,6 +59,12 @@ impl Custom {
         &self.resource.retired
     }
 
+    /// True if the definition has changed, so that this schema could prune fields of newer objects. False if the definition is being
+    /// deleted: its watches must still get the DELETED events.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.retired().is_cancelled() && !self.resource.objects.is_terminating.load(Ordering::SeqCst)
+    }
+
     /// The `columnDefinitions` of tables.
     pub(crate) fn column_definitions(&self) -> &Value {
         &self.version.columns().definitions

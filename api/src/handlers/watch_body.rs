@@ -132,7 +132,8 @@ impl WatchBody {
 
     /// True while initial events are left. They are not ordered by revision, so a client cannot resume the watch between them.
     fn has_unsent_initial_events(&self) -> bool {
-        self.watch.is_initializing() || self.custom.as_ref().is_some_and(|custom| custom.converts_initial_events())
+        self.watch.is_initializing()
+            || self.custom.as_ref().is_some_and(|custom| custom.converts_initial_events(&self.watch))
     }
 
     fn encode(&mut self, item: &Arc<WatchItem>) -> Bytes {

@@ -23,8 +23,6 @@ pub(super) struct CustomEvents {
     running: Option<BoxFuture<'static, Result<Items, Status>>>,
     /// Ends the watch when the definition has changed. The client resumes it with the new one.
     retired: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// True if `running` has initial events.
-    is_initial: bool,
     has_failed: bool,
 }
 
@@ -53,12 +51,12 @@ impl CustomEvents {
                 selected,
             })
         });
-        Some(Box::new(Self { conversion, running: None, retired, is_initial: false, has_failed: false }))
+        Some(Box::new(Self { conversion, running: None, retired, has_failed: false }))
     }
 
     /// True while initial events wait for their conversion.
-    pub(super) fn converts_initial_events(&self) -> bool {
-        self.is_initial && self.running.is_some()
+    pub(super) fn converts_initial_events(&self, watch: &Watch) -> bool {
+        self.running.is_some() && watch.has_returned_initial_events()
     }
 
     /// As [`Watch::poll_batch`], for an empty `items`.
@@ -69,15 +67,18 @@ impl CustomEvents {
         cx: &mut Context<'_>,
         items: &mut Items,
     ) -> Poll<bool> {
-        if self.running.is_none() {
-            self.is_initial = watch.is_initializing();
-        }
         let running = match &mut self.running {
             _ if self.has_failed => return Poll::Ready(false),
             Some(running) => running,
             idle => match (memory.poll_batch(watch, cx, items), &self.conversion) {
-                (Poll::Pending, _) if watch.is_initializing() => return Poll::Pending,
+                (Poll::Pending, _) if watch.is_initializing() || watch.waits_for_turn() => return Poll::Pending,
                 (Poll::Pending, _) => return self.retired.poll_unpin(cx).map(|()| false),
+                (Poll::Ready(true), Some(conversion))
+                    if !watch.has_returned_initial_events() && conversion.is_outdated() =>
+                {
+                    items.clear();
+                    return Poll::Ready(false);
+                }
                 (Poll::Ready(true), Some(conversion)) => {
                     idle.insert(Arc::clone(conversion).apply(std::mem::take(items)).boxed())
                 }
@@ -97,6 +98,11 @@ impl CustomEvents {
 }
 
 impl Conversion {
+    /// True if new events need another schema. The client gets them when it resumes the watch.
+    fn is_outdated(&self) -> bool {
+        self.kind.custom().is_some_and(|custom| custom.is_replaced())
+    }
+
     /// The state before an event, if the selector needs it.
     fn previous<'a>(&self, item: &'a WatchItem) -> Option<&'a Arc<Stored>> {
         item.previous().filter(|_| !self.selected.matches_all())

@@ -203,6 +203,47 @@ async fn a_new_schema_ends_a_watch_only_after_its_initial_events() {
 }
 
 #[tokio::test]
+async fn a_slow_watch_does_not_prune_new_objects_by_the_old_schema() {
+    for has_initial_events in [false, true] {
+        let server = Server::with_hats().await;
+        let list = server.get(HATS).await.expect(200);
+        let resumed =
+            format!("{HATS}?watch=1&resourceVersion={}", list["metadata"]["resourceVersion"].as_str().unwrap());
+        let path = if has_initial_events { &format!("{HATS}?watch=1") } else { &resumed };
+        let mut events = Events::open(&server, path, "*/*").await;
+        let fields = json!({"color": {"type": "string"}, "size": {"type": "integer"}, "brim": {"type": "string"}});
+        server.redefine("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties", fields).await.expect(200);
+        server.get(HATS).await.expect(200);
+        server.post(HATS, &hat("a", json!({"brim": "wide"}))).await.expect(201);
+        // Waits until the cache has the object.
+        server.get(HATS).await.expect(200);
+        assert_eq!(events.next().await, None, "{path}");
+        assert_eq!(Events::open(&server, &resumed, "*/*").await.expect("ADDED", "a").await["spec"]["brim"], "wide");
+    }
+}
+
+#[tokio::test]
+async fn a_slow_watch_gets_the_deletions_of_a_deleted_definition() {
+    // With the long selector, the watch waits for a turn before each event.
+    for conditions in [1, 500] {
+        let (server, names) = (Server::with_hats().await, ["a", "b", "c"]);
+        let selector = Vec::from_iter((0..conditions).map(|number| format!("!l{number}"))).join(",");
+        let mut events = Events::open(&server, &format!("{HATS}?watch=1&labelSelector={selector}"), "*/*").await;
+        for name in names {
+            server.post(HATS, &hat(name, json!({}))).await.expect(201);
+            events.expect("ADDED", name).await;
+        }
+        server.delete(DEFINITION).await.expect(200);
+        server.sync_definitions().await;
+        assert_eq!(server.get(HATS).await.code, 404);
+        for _ in names {
+            assert_eq!(events.next().await.expect("an event")["type"], "DELETED");
+        }
+        assert_eq!(events.next().await, None);
+    }
+}
+
+#[tokio::test]
 async fn a_definition_that_cannot_be_established_is_not_in_discovery() {
     let server = Server::start().await;
     let is_listed = || {
