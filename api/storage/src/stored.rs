@@ -42,7 +42,7 @@ pub struct Stored {
     views: Mutex<Vec<(u64, Arc<Stored>)>>,
     label_index: OnceLock<Box<[u32]>>,
     metadata_bytes: OnceLock<u32>,
-    /// True while the watch cache has this version.
+    /// True while the watch cache has this version, or the object that has it as a view.
     is_cached: AtomicBool,
 }
 
@@ -235,6 +235,7 @@ impl Stored {
 
     pub(crate) fn set_cached(&self, is_cached: bool) {
         self.is_cached.store(is_cached, Relaxed);
+        self.views.lock().iter().for_each(|(_, view)| view.set_cached(is_cached));
     }
 
     /// Memory that this reference to the object keeps: none while the watch cache has the same version, otherwise its share.
@@ -282,8 +283,9 @@ impl Stored {
             return Ok(Arc::clone(first));
         }
         if views.len() == VIEWS_MAX {
-            views.remove(0);
+            views.remove(0).1.set_cached(false);
         }
+        view.set_cached(self.is_cached.load(Relaxed));
         views.push((key, Arc::clone(&view)));
         Ok(view)
     }

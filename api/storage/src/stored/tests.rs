@@ -92,6 +92,20 @@ fn an_old_version_counts_its_share_of_its_views() {
 }
 
 #[test]
+fn a_view_counts_only_while_no_cached_object_has_it() {
+    let object = stored(&pod(), 1);
+    object.set_cached(true);
+    let add_view = |key| object.add_view(key, &pod(), &Fields::new()).unwrap();
+    let oldest = add_view(0);
+    assert_eq!(oldest.kept_bytes(), 0);
+    let others: Vec<_> = (1..=VIEWS_MAX as u64).map(add_view).collect();
+    assert!(oldest.kept_bytes() > 0, "the object has dropped it");
+    assert!(others.iter().all(|view| view.kept_bytes() == 0));
+    object.set_cached(false);
+    assert!(others.iter().all(|view| view.kept_bytes() > 0));
+}
+
+#[test]
 fn debug_output_never_shows_the_content() {
     let secret = stored(&json!({"metadata": {"name": "web"}, "data": {"password": "aHVudGVyMg=="}}), 3);
     assert_eq!(format!("{secret:?}"), "Stored(/registry/pods/default/web@3)");
