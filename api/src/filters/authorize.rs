@@ -21,6 +21,11 @@ pub fn is_health_or_version(path: &str) -> bool {
     is_public(path) || ["/livez/", "/readyz/", "/healthz/"].iter().any(|root| path.starts_with(root))
 }
 
+/// True for a request that everybody may send, so that no authorizer decides about it.
+pub(crate) fn is_public_read(info: &RequestInfo) -> bool {
+    !info.is_resource() && is_public(info.path()) && info.verb().is_read()
+}
+
 /// True if the authorizers allow a request to a resource.
 pub async fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> bool {
     authorizer.permits(&Attributes::of_request(user, info)).await
@@ -32,7 +37,7 @@ pub async fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo
 /// 403 with kube-apiserver's message.
 pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), Status> {
     let (info, attributes) = (&cx.info, Attributes::of_request(&cx.user, &cx.info));
-    if !info.is_resource() && is_public(info.path()) && info.verb().is_read() {
+    if is_public_read(info) {
         if cx.audit.is_some() {
             let decision = authorizer.authorize(&attributes);
             annotate(cx, true, if decision.allowed { &decision.reason } else { "" });

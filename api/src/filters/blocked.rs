@@ -254,9 +254,9 @@ pub(crate) async fn unless_revoked(
     .await
 }
 
-/// True for requests that no rule can block: those of administrators, and for health and version.
+/// True for requests that no rule can block: those of administrators, and reads of health and version.
 fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
-    user.in_group(MASTERS) || !info.is_resource() && authorize::is_public(info.path())
+    user.in_group(MASTERS) || authorize::is_public_read(info)
 }
 
 fn target(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Target {
@@ -316,6 +316,8 @@ mod tests {
         block("verb=*");
         assert!(blocked.check(&info("/metrics"), &jane, &headers).is_err());
         assert!(blocked.check(&info("/readyz"), &jane, &headers).is_ok());
+        let write = RequestInfo::from_parts(&Method::POST, "/readyz", "").expect("a good path");
+        assert!(blocked.check(&write, &jane, &headers).is_err(), "it would reach the authorizers");
         assert!(blocked.check(&pods, &UserInfo::new("jane", [MASTERS]), &headers).is_ok());
         blocked.set(Vec::new());
         assert!(blocked.check(&pods, &jane, &headers).is_ok());

@@ -320,6 +320,10 @@ fn is_size_error(error: &Error) -> bool {
 
 #[cfg(test)]
 impl Webhook {
+    pub(super) fn denying_on_failure(self) -> Self {
+        Self { denies_on_failure: true, ..self }
+    }
+
     /// Takes all turns of a user in one of the two queues.
     pub(super) async fn occupy(&self, user: &crate::auth::UserInfo, is_review: bool) -> impl Sized + use<> {
         let turns =

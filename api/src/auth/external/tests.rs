@@ -388,6 +388,19 @@ async fn users_cannot_skip_an_idle_webhook_by_blocking_their_own_queue() {
 }
 
 #[tokio::test]
+async fn a_webhook_that_denies_on_failure_gets_no_probe() {
+    let server = Server::start(|_, _| json!({"status": {}})).await;
+    let (webhook, user) = (webhook_of(&server).denying_on_failure(), UserInfo::new("joe", ["dev"]));
+    let _turns = webhook.occupy(&user, false).await;
+    let mut waiting = Box::pin(ask_for_watch(&webhook, user));
+    assert!(futures::poll!(&mut waiting).is_pending());
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(31)).await;
+    tokio::time::resume();
+    assert_eq!((waiting.await.allows, server.take().len()), (Some(false), 0));
+}
+
+#[tokio::test]
 async fn an_access_review_waits_in_the_queue_of_its_caller() {
     let (_server, webhook) = webhook_that_hangs_for_accounts().await;
     let (caller, subject) = (UserInfo::new("joe", ["dev"]), UserInfo::new("jane", ["dev"]));
