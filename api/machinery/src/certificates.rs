@@ -52,9 +52,11 @@ pub fn parse_request(der: &[u8]) -> Result<X509CertificationRequest<'_>, String>
     if der.len() > REQUEST_BYTES_MAX {
         return Err(format!("the request is longer than {REQUEST_BYTES_MAX} bytes"));
     }
+    let malformed = || "asn1: structure error: malformed subject or attributes".to_owned();
+    strict::check_extensions(der).ok_or_else(malformed)?;
     match X509CertificationRequest::from_der(der) {
         Ok(([], request)) if strict::check(&request.certification_request_info).is_some() => Ok(request),
-        Ok(([], _)) => Err("asn1: structure error: malformed subject or attributes".to_owned()),
+        Ok(([], _)) => Err(malformed()),
         Ok(_) => Err("asn1: syntax error: trailing data".to_owned()),
         Err(error) => Err(format!("asn1: structure error: {error}")),
     }

@@ -179,7 +179,7 @@ fn certificate_requests() {
     let sequence = |parts: &[&[u8]]| der(0x30, parts);
     let nested = (0..48).fold(Vec::new(), |inner, _| sequence(&[&inner]));
     let (algorithm, bits) = (sequence(&[b"\x06\x03\x2b\x65\x70"]), der(0x03, &[&[0; 33]]));
-    for copies in [650, 20_000] {
+    for copies in [0, 650, 20_000] {
         let extension = sequence(&[b"\x06\x03\x55\x1d\x13", &der(0x04, &[&sequence(&[&nested.repeat(copies)])])]);
         let extensions = der(0x31, &[&sequence(&[&extension])]);
         let attribute = sequence(&[b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x09\x0e", &extensions]);
@@ -187,8 +187,8 @@ fn certificate_requests() {
         let info = sequence(&[b"\x02\x01\x00", &sequence(&[]), &key, &der(0xa0, &[&attribute])]);
         let request = sequence(&[&info, &algorithm, &bits]);
         let (parsed, bytes) = peak(|| api_machinery::certificates::parse_request(&request).map(drop));
-        assert!(bytes < 16 << 20, "{bytes} bytes for a request of {}", request.len());
-        assert_eq!(parsed.is_ok(), copies == 650, "{parsed:?}");
+        assert!(bytes < 1 << 20, "{bytes} bytes for a request of {}", request.len());
+        assert_eq!(parsed.is_ok(), copies == 0, "{parsed:?}");
     }
 }
 

@@ -5,7 +5,9 @@
 
 use x509_parser::certification_request::X509CertificationRequestInfo;
 use x509_parser::cri_attributes::ParsedCriAttribute;
-use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
+use x509_parser::oid_registry::{
+    OID_PKCS9_EXTENSION_REQUEST, OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME,
+};
 
 const INTEGER: u8 = 0x02;
 const OBJECT_ID: u8 = 0x06;
@@ -16,6 +18,31 @@ const SET: u8 = 0x31;
 const ATTRIBUTES: u8 = 0xa0;
 /// Tags of email addresses, DNS names, URIs and IP addresses with the bit for constructed values.
 const CONSTRUCTED_NAMES: [u8; 4] = [0xa1, 0xa2, 0xa6, 0xa7];
+/// Longest extension `basicConstraints`; a valid one has at most 17 bytes after its ID. x509-parser reads nested values in it up to 50 times.
+const BASIC_CONSTRAINTS_BYTES_MAX: usize = 32;
+
+/// Returns `None` if the requested extensions are malformed, or would take long to parse.
+pub(super) fn check_extensions(request: &[u8]) -> Option<()> {
+    let mut fields = Reader(request).read(SEQUENCE)?.read(SEQUENCE)?;
+    for version_subject_or_key in [INTEGER, SEQUENCE, SEQUENCE] {
+        fields.read(version_subject_or_key)?;
+    }
+    let mut attributes = fields.only(ATTRIBUTES)?;
+    while !attributes.0.is_empty() {
+        let mut attribute = attributes.read(SEQUENCE)?;
+        if attribute.read(OBJECT_ID)?.0 != OID_PKCS9_EXTENSION_REQUEST.as_bytes() {
+            continue;
+        }
+        // Only the first value of the attribute is parsed.
+        let mut extensions = attribute.only(SET)?.read(SEQUENCE)?;
+        while !extensions.0.is_empty() {
+            let mut extension = extensions.read(SEQUENCE)?;
+            let is_constraints = extension.read(OBJECT_ID)?.0 == OID_X509_EXT_BASIC_CONSTRAINTS.as_bytes();
+            require(!is_constraints || extension.0.len() <= BASIC_CONSTRAINTS_BYTES_MAX)?;
+        }
+    }
+    Some(())
+}
 
 /// Returns `None` if the subject or the attributes are malformed.
 pub(super) fn check(info: &X509CertificationRequestInfo<'_>) -> Option<()> {

@@ -1,12 +1,16 @@
-//! Parses untrusted certificates, with a limit for the memory.
+//! Parses untrusted certificates, with limits for memory and time.
 
 use x509_parser::asn1_rs::{Any, Class, FromDer};
-use x509_parser::certificate::X509Certificate;
+use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::error::X509Error;
+use x509_parser::nom::Parser;
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
 /// Longest certificate in DER. x509-parser builds a tree of some extensions, which can take 220 times their size.
 /// rustls has the same limit for the whole chain of a peer.
 const CERTIFICATE_BYTES_MAX: usize = 64 << 10;
+/// Longest extension `basicConstraints`; a valid one has at most 12 bytes. x509-parser reads nested values in it up to 50 times.
+const BASIC_CONSTRAINTS_BYTES_MAX: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidCertificate {
@@ -24,7 +28,16 @@ pub fn parse_certificate(der: &[u8]) -> Result<(&[u8], X509Certificate<'_>), Inv
     if der.len() > CERTIFICATE_BYTES_MAX {
         return Err(InvalidCertificate::TooLong);
     }
-    x509_parser::parse_x509_certificate(der).map_err(|error| InvalidCertificate::Malformed(error.into()))
+    let parse = |with_extensions| {
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(with_extensions);
+        parser.parse(der).map_err(|error| InvalidCertificate::Malformed(error.into()))
+    };
+    let (_, outline) = parse(false)?;
+    let mut constraints = outline.iter_extensions().filter(|extension| extension.oid == OID_X509_EXT_BASIC_CONSTRAINTS);
+    if constraints.any(|extension| extension.value.len() > BASIC_CONSTRAINTS_BYTES_MAX) {
+        return Err(InvalidCertificate::Malformed(X509Error::InvalidExtensions));
+    }
+    parse(true)
 }
 
 /// True if other programs read the same attributes in the subject as x509-parser does.
@@ -49,4 +62,22 @@ fn values(mut contents: &[u8]) -> Option<Vec<Any<'_>>> {
         contents = rest;
     }
     Some(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, CustomExtension, KeyPair};
+
+    #[test]
+    fn long_basic_constraints_are_not_parsed() {
+        let nested = [&[0x30, 80][..], &[0x30, 0x80].repeat(20), &[0; 40]].concat();
+        let longest_valid = vec![0x30, 10, 1, 1, 0xff, 2, 5, 0, 0xff, 0xff, 0xff, 0xff];
+        for (content, is_accepted) in [(longest_valid, true), (nested, false)] {
+            let mut params = CertificateParams::default();
+            params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 19], content));
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(parse_certificate(certificate.der()).is_ok(), is_accepted);
+        }
+    }
 }

@@ -152,3 +152,14 @@ fn many_conditions_keep_their_times_in_linear_time() {
     assert_eq!(conditions[0]["lastTransitionTime"], "2026-01-01T00:00:00Z");
     assert_eq!(conditions[39_999]["lastTransitionTime"], "2025-01-01T00:00:00Z");
 }
+
+#[test]
+fn a_request_with_long_basic_constraints_is_not_parsed() {
+    let nested = [&[0x30, 80][..], &[0x30, 0x80].repeat(20), &[0; 40]].concat();
+    for (content, is_accepted) in [(vec![0x30, 3, 1, 1, 0xff], true), (nested, false)] {
+        let mut params = rcgen::CertificateParams::default();
+        params.custom_extensions.push(rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 19], content));
+        let request = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        assert_eq!(api_machinery::certificates::parse_request(request.der()).is_ok(), is_accepted);
+    }
+}
