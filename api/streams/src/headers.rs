@@ -27,9 +27,11 @@ pub fn end_to_end(headers: &HeaderMap) -> HeaderMap {
     kept
 }
 
-/// As [`end_to_end`], but keeps an upgrade. One to HTTP/2 is dropped, because the requests that follow it would not be authorized.
+/// As [`end_to_end`], but joins cookies and keeps an upgrade. One to HTTP/2 is dropped, because the requests that follow it would not
+/// be authorized.
 pub fn forwarded(headers: &HeaderMap) -> HeaderMap {
     let mut kept = end_to_end(headers);
+    daemon::cookies::join(&mut kept);
     let is_http = items(headers, UPGRADE).any(|protocol| protocol.eq_ignore_ascii_case("h2c"));
     if let Some(protocol) = upgrade(headers).filter(|protocol| protocol.to_str().is_ok() && !is_http) {
         kept.extend(upgrading(protocol.clone()));

@@ -231,6 +231,13 @@ fn headers_of_the_connection_and_upgrades_to_http_2_are_not_forwarded() {
 }
 
 #[test]
+fn the_cookies_of_http_2_are_forwarded_in_one_header() {
+    let mut request = map(&[("cookie", "a=1")]);
+    request.append("cookie", "b=2".parse().unwrap());
+    assert_eq!(headers::forwarded(&request), map(&[("cookie", "a=1; b=2")]));
+}
+
+#[test]
 fn only_the_first_names_of_a_long_connection_header_are_looked_up() {
     let listed = "a,".repeat(99) + "x,y";
     let all = map(&[("connection", listed.as_str()), ("x", "1"), ("y", "2"), ("upgrade", "h2c")]);

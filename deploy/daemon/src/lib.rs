@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod backlog;
 pub mod certificates;
+pub mod cookies;
 pub mod descriptors;
 pub mod finisher;
 pub mod frames;

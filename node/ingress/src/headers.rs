@@ -1,6 +1,6 @@
 //! Checks a request and rewrites its headers for the backend. Pure.
 
-use http::header::{CONNECTION, COOKIE, HOST, TRAILER, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, HOST, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
@@ -43,11 +43,7 @@ pub(crate) fn prepare(request: &mut Parts, peer: Peer, is_chunked: bool) -> Opti
     }
     // Without this header, hyper forwards no trailers. Some backends treat them as headers, so they could forge `X-Forwarded-For`.
     headers.remove(TRAILER);
-    // HTTP/2 sends each cookie separately.
-    let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1 {
-        headers.insert(COOKIE, cookies.join(&b"; "[..]).try_into().ok()?);
-    }
+    daemon::cookies::join(headers);
     let (address, port) = (peer.address.to_string(), peer.port.to_string());
     for (name, value) in [
         ("host", host.as_str()),

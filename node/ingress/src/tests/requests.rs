@@ -81,6 +81,26 @@ fn a_connect_request_with_a_path_is_rejected() {
     }
 }
 
+// The Ingress has no check of its own: h2 rejects conflicting `Content-Length` headers.
+#[tokio::test]
+async fn a_request_with_two_lengths_is_not_forwarded() {
+    let (informers, Options { https, .. }, supervisor) = proxy(18740).await;
+    let tls = issue_certificate(&informers, "1");
+    let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
+    let stream = TokioIo::new(until(async || connect().await.ok()).await);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    spawn(&supervisor, "client", async { drop(connection.await) });
+    let endpoint = listen_as_endpoint(&informers).await;
+    let request = Request::post("https://shop.test/gone").header("content-length", 0).header("content-length", 50);
+    tokio::select! {
+        response = sender.send_request(request.body(String::new()).unwrap()) => {
+            let error = format!("{:?}", response.unwrap_err());
+            assert!(error.contains("PROTOCOL_ERROR, Remote"), "{error}");
+        }
+        _ = endpoint.accept() => panic!("the request was forwarded"),
+    }
+}
+
 #[test]
 fn a_long_list_of_announced_trailers_is_not_forwarded() {
     for (names, lines, is_kept) in [(3, 2, true), (30_000, 1, false), (90, 90, false)] {
