@@ -90,11 +90,12 @@ pub trait CertificateCheck: std::fmt::Debug + Send + Sync {
     ) -> Result<(), rustls::Error>;
 }
 
-/// Checks the certificate, and verifies that the server has its private key.
+/// With a `check`, verifies the certificate and that the server has its private key. Without one, accepts every server.
 #[derive(Debug)]
 pub struct Verifier {
     pub provider: Arc<CryptoProvider>,
-    /// `None` accepts every certificate.
+    /// `None` accepts every certificate. The signature then proves nothing, and is not verified either: rustls would reject
+    /// X.509 v1 certificates and short RSA keys, which Go accepts.
     pub check: Option<Arc<dyn CertificateCheck>>,
 }
 
@@ -122,6 +123,9 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.check.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
@@ -131,6 +135,9 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.check.is_none() {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
         verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
     }
 
@@ -143,7 +150,9 @@ impl ServerCertVerifier for Verifier {
 mod tests {
     use super::*;
     use futures::FutureExt;
+    use rustls::SupportedProtocolVersion;
     use rustls::pki_types::PrivateKeyDer;
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsAcceptor;
 
@@ -181,6 +190,62 @@ mod tests {
         tokio::try_join!(client.shutdown(), server.get_mut().0.read_to_end(&mut records)).unwrap();
         let overhead_bytes = records.len() - content_bytes;
         assert!(overhead_bytes < 1000, "{overhead_bytes}");
+    }
+
+    /// Performs a handshake with a server that may not have the key of its certificate.
+    async fn handshake(
+        connector: &TlsConnector,
+        version: &'static SupportedProtocolVersion,
+        certificate: Vec<u8>,
+        key: &rcgen::KeyPair,
+    ) -> io::Result<()> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
+        let own = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key));
+        let config = rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
+        let config = config.with_no_client_auth().with_cert_resolver(Arc::new(own));
+        let (near, far) = tokio::io::duplex(4096);
+        let accept = TlsAcceptor::from(Arc::new(config)).accept(far);
+        tokio::join!(connect(connector, "pod".try_into().unwrap(), near), accept).0.map(drop)
+    }
+
+    #[tokio::test]
+    async fn an_unverified_server_can_have_a_certificate_of_version_1() {
+        const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
+        let own = rcgen::generate_simple_self_signed(["pod".to_owned()]).unwrap();
+        let mut certificate = own.cert.der().to_vec();
+        let start = certificate.windows(VERSION_3.len()).position(|bytes| bytes == VERSION_3).unwrap();
+        certificate[start + VERSION_3.len() - 1] = 0;
+        for version in rustls::ALL_VERSIONS {
+            handshake(&UNVERIFIED, version, certificate.clone(), &own.signing_key).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_checked_server_needs_the_key_of_its_certificate() {
+        #[derive(Debug)]
+        struct Trusted;
+        impl CertificateCheck for Trusted {
+            fn check(
+                &self,
+                _: &CertificateDer<'_>,
+                _: &[CertificateDer<'_>],
+                _: &ServerName<'_>,
+                _: UnixTime,
+            ) -> Result<(), rustls::Error> {
+                Ok(())
+            }
+        }
+        let mut config = ClientConfig::clone(UNVERIFIED.config());
+        let verifier = Verifier { provider: Arc::clone(config.crypto_provider()), check: Some(Arc::new(Trusted)) };
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        let connector = TlsConnector::from(Arc::new(config));
+        let own = rcgen::generate_simple_self_signed(["pod".to_owned()]).unwrap();
+        for version in rustls::ALL_VERSIONS {
+            for (key, is_accepted) in [(&own.signing_key, true), (&rcgen::KeyPair::generate().unwrap(), false)] {
+                assert_eq!(handshake(&connector, version, own.cert.der().to_vec(), key).await.is_ok(), is_accepted);
+            }
+        }
     }
 
     #[test]

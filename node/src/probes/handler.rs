@@ -262,7 +262,7 @@ mod tests {
                 let response = match path.as_str() {
                     "/good" => "204 No Content".to_owned(),
                     "/bad" => "500 Error".to_owned(),
-                    _ => format!("302 Found\r\nLocation: {}", path.strip_prefix("/to").unwrap()),
+                    _ => format!("302 Found\r\nLocation: {}", path.strip_prefix("/to").expect(&path)),
                 };
                 stream.write_all(format!("HTTP/1.1 {response}\r\n\r\n").as_bytes()).await.unwrap();
             }
@@ -270,6 +270,7 @@ mod tests {
         let late = Err(format!("Get \"http://127.0.0.1:{port}/to\": stopped after 10 redirects"));
         for (path, wanted) in [
             ("/to/to/good", Ok(Outcome::Success)),
+            ("/to/a/.././good", Ok(Outcome::Success)),
             ("/to/bad", Err("HTTP probe failed with statuscode: 500".to_owned())),
             ("/tohttp://192.0.2.1/good", Ok(Outcome::Warning("Probe terminated redirects, Response body: ".into()))),
             ("/to", late),

@@ -2,6 +2,7 @@
 
 use super::{Outcome, bracketed};
 use futures::future::BoxFuture;
+use http_body_util::BodyExt;
 use hyper::rt::Executor;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::time::Duration;
@@ -9,10 +10,12 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use tonic::body::Body;
 use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::http::{self, uri::PathAndQuery};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
+use tower::ServiceExt;
 
 /// Time between two attempts to connect. A server that does not listen yet is tried again until the timeout, as by the
 /// kubelet.
@@ -117,7 +120,7 @@ async fn connect(address: &str, tasks: Tasks) -> Result<Channel, tonic::transpor
 }
 
 async fn check(channel: Channel, service: &str) -> Result<Response, tonic::Status> {
-    let mut client = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+    let mut client = Grpc::new(channel.map_response(without_details)).max_decoding_message_size(RESPONSE_BYTES_MAX);
     client.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let request = tonic::Request::new(Request { service: service.to_owned() });
     let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
@@ -128,6 +131,19 @@ async fn check(channel: Channel, service: &str) -> Result<Response, tonic::Statu
         (Some(response), None) => Ok(response),
         _ => Err(tonic::Status::internal("the response does not have exactly one message")),
     }
+}
+
+/// Removes the details of the status from headers and trailers. tonic panics if they are not valid base64.
+fn without_details(mut response: http::Response<Body>) -> http::Response<Body> {
+    response.headers_mut().remove(tonic::Status::GRPC_STATUS_DETAILS);
+    response.map(|body| {
+        Body::new(body.map_frame(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                trailers.remove(tonic::Status::GRPC_STATUS_DETAILS);
+            }
+            frame
+        }))
+    })
 }
 
 /// The kubelet's message for a failed call.
@@ -186,14 +202,21 @@ mod tests {
             // The request's message, its last frame.
             if head[3] == 0 && !payload.is_empty() {
                 let id = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
+                // Invalid base64, which the probe must ignore.
+                let details = header("grpc-status-details-bin", "!");
                 let fields = [header(":status", "200"), header("content-type", "application/grpc")].concat();
+                let trailers = [header("grpc-status", code), header("grpc-message", "why"), details].concat();
+                // An error can come without a body.
+                if code == "12" {
+                    frame(&mut stream, 1, 5, id, &[fields, trailers].concat()).await;
+                    return payload[5..].to_vec();
+                }
                 frame(&mut stream, 1, 4, id, &fields).await;
                 for message in messages {
                     let size = u32::try_from(message.len()).unwrap().to_be_bytes();
                     frame(&mut stream, 0, 0, id, &[&[0], size.as_slice(), message].concat()).await;
                 }
-                frame(&mut stream, 1, 5, id, &[header("grpc-status", code), header("grpc-message", "why")].concat())
-                    .await;
+                frame(&mut stream, 1, 5, id, &trailers).await;
                 return payload[5..].to_vec();
             }
         }

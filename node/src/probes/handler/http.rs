@@ -73,7 +73,8 @@ pub(super) async fn fetch(
             }
         };
         let location = response.headers.get("location").filter(|_| REDIRECTS.contains(&response.code));
-        let Some(next) = location.and_then(|location| url.join(location)).filter(|next| next.host == url.host) else {
+        let Some(next) = location.and_then(|location| url.redirected(location)).filter(|next| next.host == url.host)
+        else {
             // Servers log an error if the connection is closed before they have sent the body. An incomplete body is no failure.
             let mut body = Vec::new();
             let _ = tokio::time::timeout_at(deadline, response.read_body(&mut body)).await;

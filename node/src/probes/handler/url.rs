@@ -26,6 +26,23 @@ fn encoded(path: &str) -> String {
     out
 }
 
+/// Resolves the segments `.` and `..` of an absolute path (RFC 3986, section 5.2.4). The query does not change.
+fn without_dot_segments(path_and_query: &str) -> String {
+    let (path, query) = path_and_query.split_at(path_and_query.find('?').unwrap_or(path_and_query.len()));
+    let mut kept = Vec::new();
+    for segment in path.split('/').skip(1) {
+        match segment {
+            "." => {}
+            ".." => drop(kept.pop()),
+            segment => kept.push(segment),
+        }
+    }
+    if path.ends_with("/.") || path.ends_with("/..") {
+        kept.push("");
+    }
+    format!("/{}{query}", kept.join("/"))
+}
+
 impl Url {
     /// Host and port, as in the `Host` header.
     pub(super) fn authority(&self) -> String {
@@ -33,6 +50,11 @@ impl Url {
     }
 
     /// The target of a `Location` header in a response from this URL; `None` if it is not an HTTP URL.
+    pub(super) fn redirected(&self, location: &str) -> Option<Self> {
+        self.join(location).map(|target| Self { path: without_dot_segments(&target.path), ..target })
+    }
+
+    /// As [`Self::redirected`], but keeps the segments `.` and `..`, as the kubelet does in the path of a probe.
     pub(super) fn join(&self, location: &str) -> Option<Self> {
         let location = location.split('#').next().unwrap_or_default();
         let (is_secure, rest) = match location.split_once("://") {
@@ -84,12 +106,16 @@ mod tests {
             ("d", "http://10.0.0.1:8080/a/d"),
             ("?e=http://x", "http://10.0.0.1:8080/a/b?e=http://x"),
             ("/login?next=http://x/", "http://10.0.0.1:8080/login?next=http://x/"),
+            ("./d/../e?f=/../", "http://10.0.0.1:8080/a/e?f=/../"),
+            ("../../d//e/", "http://10.0.0.1:8080/d//e/"),
+            (".", "http://10.0.0.1:8080/a/"),
+            ("..", "http://10.0.0.1:8080/"),
             ("", "http://10.0.0.1:8080/a/b?c"),
             ("https://web.test", "https://web.test:443/"),
             ("HTTP://web.test:81?q", "http://web.test:81/?q"),
             ("//[fd::1]/x", "http://[fd::1]:80/x"),
         ] {
-            assert_eq!(url.join(location).unwrap().to_string(), wanted, "{location}");
+            assert_eq!(url.redirected(location).unwrap().to_string(), wanted, "{location}");
         }
         assert_eq!(url.join("ftp://web.test/"), None);
         assert_eq!(url.join("http://web.test:x/"), None);
