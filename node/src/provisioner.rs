@@ -142,10 +142,13 @@ impl Provisioner {
                 // Nothing else removes a folder without a volume. The volume may exist from an earlier attempt, or on another node,
                 // because the owner of a claim can change the selected node. An older folder can be from before a renaming of this node.
                 let is_conflict = status.code == 409;
-                let is_unused = |stored: Option<PersistentVolume>| {
-                    stored.is_none_or(|stored| is_new && node_of_volume(&stored).is_some_and(|owner| owner != node))
+                let is_unused = |stored: kube::Result<Option<PersistentVolume>>| match stored {
+                    Ok(None) => true,
+                    Ok(Some(stored)) => is_new && node_of_volume(&stored).is_some_and(|owner| owner != node),
+                    // An agent may not read the volumes of other nodes.
+                    Err(error) => is_new && matches!(error, kube::Error::Api(status) if status.code == 403),
                 };
-                if root.is_some() && (is_new || !is_conflict) && volumes.get_opt(&name).await.is_ok_and(is_unused) {
+                if root.is_some() && (is_new || !is_conflict) && is_unused(volumes.get_opt(&name).await) {
                     // Fails unless the folder is empty.
                     let _ = fs::remove_dir(&path);
                 }
@@ -264,6 +267,11 @@ mod tests {
         (outcome, root.join("pvc-u1").exists())
     }
 
+    fn failure(code: u16) -> axum::http::Result<Response<Body>> {
+        let status = json!({"kind": "Status", "status": "Failure", "reason": "", "message": "", "code": code});
+        Response::builder().status(code).body(Body::from(status.to_string().into_bytes()))
+    }
+
     #[tokio::test]
     async fn claims_of_other_classes_get_no_volume() {
         for (name, is_served) in [(NAME, true), ("example.com/disks", false)] {
@@ -291,9 +299,7 @@ mod tests {
                     if is_stored {
                         service.oneshot(request).await?;
                     }
-                    let status =
-                        json!({"kind": "Status", "status": "Failure", "reason": "", "message": "", "code": code});
-                    Ok(Response::builder().status(code).body(Body::from(status.to_string().into_bytes()))?)
+                    Ok(failure(code)?)
                 }
             });
             let (outcome, has_folder) = provision(Client::new(failing, "default")).await;
@@ -304,7 +310,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_folder_is_removed_if_another_node_has_the_volume() {
-        for (node, is_old, is_kept) in [("n1", false, true), ("n2", true, true), ("n2", false, false)] {
+        for (node, is_agent, is_old, is_kept) in [
+            ("n1", false, false, true),
+            ("n2", false, true, true),
+            ("n2", false, false, false),
+            ("n2", true, true, true),
+            ("n2", true, false, false),
+        ] {
             let root = tempfile::tempdir().unwrap();
             let path = root.path().join("pvc-u1");
             if is_old {
@@ -313,9 +325,18 @@ mod tests {
             let claim = json!({"metadata": {"uid": "u1"}, "spec": {"resources": {"requests": {"storage": "1Gi"}}}});
             let volume = plan::volume(&serde_json::from_value(claim).unwrap(), "Delete", node, &path).unwrap();
             let class = json!({"metadata": {"name": "c"}, "provisioner": NAME});
-            let server = Server::with([(CLASS, class), (VOLUME, volume)]);
-            let (outcome, has_folder) = provision_in(root.path(), server.client()).await;
-            assert_eq!((outcome.unwrap(), has_folder), (Next::Wait, is_kept), "{node} {is_old}");
+            let service = Server::with([(CLASS, class), (VOLUME, volume)]).service();
+            let restricted = service_fn(move |request: Request<Body>| {
+                let service = service.clone();
+                async move {
+                    if is_agent && request.uri().path() == VOLUME {
+                        return Ok(failure(403)?);
+                    }
+                    service.oneshot(request).await
+                }
+            });
+            let (outcome, has_folder) = provision_in(root.path(), Client::new(restricted, "default")).await;
+            assert_eq!((outcome.unwrap(), has_folder), (Next::Wait, is_kept), "{node} {is_agent} {is_old}");
         }
     }
 
