@@ -5,7 +5,7 @@ use super::metrics::{Measurement, Reader, failure_message, find_kind};
 use super::replicas::Workload;
 use super::report::{ABLE, ACTIVE, AT_ZERO, LIMITED, Report};
 use crate::discover::{self, Kind};
-use crate::objects::{error_message, ignore_gone_or_changed, selected};
+use crate::objects::{charge_comparison, error_message, ignore_gone_or_changed, selected};
 use crate::{Context, Informers};
 use api_client::events::Level;
 use api_client::key::escape;
@@ -14,7 +14,7 @@ use api_client::{Delta, Key, Queue, Recorder};
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v1::{Scale, ScaleSpec};
-use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricStatus};
+use k8s_openapi::api::autoscaling::v2::MetricStatus;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DynamicObject, PostParams};
@@ -29,7 +29,7 @@ const NAME: &str = "horizontal-pod-autoscaler";
 /// Reasons of events.
 const NO_REPLICAS: &str = "FailedComputeMetricsReplicas";
 const NO_SELECTOR: &str = "SelectorRequired";
-/// The search for another autoscaler with the same pods ignores longer selectors. It holds a lock that all workers need.
+/// The search for another autoscaler with the same pods ignores longer selectors.
 const OTHER_SELECTOR_BYTES_MAX: usize = 1024;
 /// Comparisons of a selector with a pod, after which that search ends without a result.
 const COMPARISONS_MAX: usize = 50_000;
@@ -63,7 +63,7 @@ pub(super) struct Controller {
     kinds: Mutex<Option<(Instant, Arc<[Kind]>)>>,
     histories: Mutex<BTreeMap<Key, ScalingHistory>>,
     /// Selectors of the targets, to find autoscalers that would work against each other.
-    selectors: Mutex<BTreeMap<Key, LabelSelector>>,
+    selectors: Mutex<BTreeMap<Key, Arc<LabelSelector>>>,
 }
 
 impl Controller {
@@ -84,9 +84,7 @@ impl Controller {
             self.selectors.lock().remove(key);
             return Ok(Next::Wait);
         };
-        let status = autoscaler.status.clone().unwrap_or_default();
-        let mut report = Report { autoscaler: &autoscaler, recorder: &self.recorder, status, now };
-        report.status.observed_generation = autoscaler.metadata.generation;
+        let mut report = Report::new(&autoscaler, &self.recorder, now);
         if let Err(error) = self.sync(key, kinds, &mut report).await {
             self.selectors.lock().remove(key);
             report.fail(
@@ -96,11 +94,7 @@ impl Controller {
                 &error,
             );
         }
-        if autoscaler.status.as_ref() != Some(&report.status) {
-            let changed = HorizontalPodAutoscaler { status: Some(report.status), ..autoscaler.as_ref().clone() };
-            let api: Api<HorizontalPodAutoscaler> = Api::namespaced(self.client.clone(), &key.namespace);
-            ignore_gone_or_changed(api.replace_status(&key.name, &PostParams::default(), &changed).await)?;
-        }
+        ignore_gone_or_changed(report.write(&self.client).await)?;
         Ok(Next::After(SYNC_PERIOD))
     }
 
@@ -140,7 +134,11 @@ impl Controller {
         };
         if desired != current {
             let event = format!("New size: {desired}; reason: {reason}");
-            if let Err(error) = rescale(&api, &name, scale, desired).await.map_err(|error| error_message(&error)) {
+            let outcome = match desired {
+                0 => self.scale_to_zero(&api, &name, scale, report).await,
+                _ => rescale(&api, &name, scale, desired).await,
+            };
+            if let Err(error) = outcome.map_err(|error| error_message(&error)) {
                 report.event(Level::Warning, "FailedRescale", &format!("{event}; error: {error}"));
                 let message = format!("the HPA controller was unable to update the target scale: {error}");
                 report.set(ABLE, false, ("FailedUpdateScale", &message));
@@ -156,13 +154,33 @@ impl Controller {
             report.set(ABLE, true, ("SucceededRescale", &message));
             report.status.last_scale_time = Some(Time(report.now));
         }
-        if desired == 0 && current > 0 {
-            report.set(AT_ZERO, true, (AT_ZERO, "the HPA controller scaled the workload to zero"));
-        } else if desired > 0 && was_scaled_to_zero {
+        if desired > 0 && was_scaled_to_zero {
             report.set(AT_ZERO, false, ("NotScaledToZero", "the HPA controller did not scale the workload to zero"));
         }
         report.status.desired_replicas = desired;
         Ok(())
+    }
+
+    /// Writes the condition [`AT_ZERO`], and then the Scale. Without the condition, later syncs would assume that a user has disabled
+    /// the autoscaler, and never scale up again.
+    async fn scale_to_zero(
+        &self,
+        api: &Api<DynamicObject>,
+        name: &str,
+        scale: Scale,
+        report: &mut Report<'_>,
+    ) -> Result<(), kube::Error> {
+        let conditions = report.status.conditions.clone();
+        report.set(AT_ZERO, true, (AT_ZERO, "the HPA controller scaled the workload to zero"));
+        let outcome = match report.write(&self.client).await {
+            Ok(()) => rescale(api, name, scale, 0).await,
+            error => error,
+        };
+        // After a 4xx response the Scale is unchanged, so undo the condition. After a timeout or 5xx, the write may have succeeded.
+        if matches!(&outcome, Err(kube::Error::Api(status)) if (400..500).contains(&status.code)) {
+            report.status.conditions = conditions;
+        }
+        outcome
     }
 
     /// Returns the metric that asks for the most replicas, or `None` if the metrics allow no decision.
@@ -264,28 +282,10 @@ impl Controller {
         if own.is_everything() {
             return Err((NO_SELECTOR, "selector is required".to_owned()));
         }
-        let selects =
-            |selector: &LabelSelector, pod: &Pod| selector.matches(|label| pod.labels().get(label).map(String::as_str));
         let pods = self.informers.pods.index().in_namespace(&key.namespace);
         let pods = selected(pods, selector.split(',').count(), |pod| selects(&own, pod)).await;
-        let mut selectors = self.selectors.lock();
-        if selector.len() <= OTHER_SELECTOR_BYTES_MAX {
-            selectors.insert(key.clone(), own);
-        } else {
-            selectors.remove(key);
-        }
-        let others: Vec<_> = selectors
-            .range(Key::new(&key.namespace, "")..)
-            .take_while(|(other, _)| other.namespace == key.namespace)
-            .filter(|(other, _)| *other != key)
-            .collect();
-        // Pod by pod, so that the first one already reveals a second autoscaler of the same target.
-        let rival = pods
-            .iter()
-            .flat_map(|pod| others.iter().map(move |&(other, selector)| (other, selector, pod)))
-            .take(COMPARISONS_MAX)
-            .find_map(|(other, selector, pod)| selects(selector, pod).then_some(other));
-        match rival {
+        let own = (selector.len() <= OTHER_SELECTOR_BYTES_MAX).then_some(own);
+        match find_rival(&pods, &self.exchange_selectors(key, own)).await {
             Some(other) => Err((
                 "AmbiguousSelector",
                 format!("pods by selector {selector} are controlled by multiple HPAs: [{key} {other}]"),
@@ -293,6 +293,39 @@ impl Controller {
             None => Ok(pods),
         }
     }
+
+    /// Records the selector of an autoscaler, and returns those of the others in its namespace.
+    fn exchange_selectors(&self, key: &Key, own: Option<LabelSelector>) -> Vec<(Key, Arc<LabelSelector>)> {
+        let mut selectors = self.selectors.lock();
+        match own {
+            Some(own) => selectors.insert(key.clone(), Arc::new(own)),
+            None => selectors.remove(key),
+        };
+        selectors
+            .range(Key::new(&key.namespace, "")..)
+            .take_while(|(other, _)| other.namespace == key.namespace)
+            .filter(|(other, _)| *other != key)
+            .take(COMPARISONS_MAX)
+            .map(|(other, selector)| (other.clone(), Arc::clone(selector)))
+            .collect()
+    }
+}
+
+/// The first of the other autoscalers that selects one of the pods.
+async fn find_rival(pods: &[Arc<Pod>], others: &[(Key, Arc<LabelSelector>)]) -> Option<Key> {
+    // Pod by pod, so that the first one already reveals a second autoscaler of the same target.
+    for comparison in 0..COMPARISONS_MAX.min(pods.len() * others.len()) {
+        let (pod, (other, selector)) = (&pods[comparison / others.len()], &others[comparison % others.len()]);
+        charge_comparison(selector.requirements().len()).await;
+        if selects(selector, pod) {
+            return Some(other.clone());
+        }
+    }
+    None
+}
+
+fn selects(selector: &LabelSelector, pod: &Pod) -> bool {
+    selector.matches(|label| pod.labels().get(label).map(String::as_str))
 }
 
 /// Writes the number of replicas. A conflict is mostly a change of the target's status, which does not affect the decision.
@@ -306,6 +339,10 @@ async fn rescale(api: &Api<DynamicObject>, name: &str, mut scale: Scale, desired
         };
         attempts += 1;
         scale = api.get_scale(name).await?;
+        // The client repeats a write after a timeout, so the conflict can be with the first attempt.
+        if replicas(&scale) == desired {
+            return Ok(());
+        }
         if replicas(&scale) != current || attempts == SCALE_ATTEMPTS_MAX {
             return Err(kube::Error::Api(conflict));
         }

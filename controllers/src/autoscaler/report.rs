@@ -1,4 +1,4 @@
-//! Collects the status of an autoscaler during a sync, and posts its events.
+//! Collects the status of an autoscaler during a sync and writes it, and posts its events.
 
 use api_client::Recorder;
 use api_client::events::{Level, condition_message};
@@ -7,6 +7,8 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
 
 /// Types of conditions.
 pub(super) const ABLE: &str = "AbleToScale";
@@ -16,12 +18,31 @@ pub(super) const AT_ZERO: &str = "ScaledToZero";
 
 pub(super) struct Report<'a> {
     pub(super) autoscaler: &'a HorizontalPodAutoscaler,
-    pub(super) recorder: &'a Recorder,
+    recorder: &'a Recorder,
     pub(super) status: HorizontalPodAutoscalerStatus,
     pub(super) now: Timestamp,
+    /// The autoscaler after an earlier write of this sync.
+    written: Option<HorizontalPodAutoscaler>,
 }
 
-impl Report<'_> {
+impl<'a> Report<'a> {
+    pub(super) fn new(autoscaler: &'a HorizontalPodAutoscaler, recorder: &'a Recorder, now: Timestamp) -> Self {
+        let mut status = autoscaler.status.clone().unwrap_or_default();
+        status.observed_generation = autoscaler.metadata.generation;
+        Self { autoscaler, recorder, status, now, written: None }
+    }
+
+    /// Writes the status if it has changed.
+    pub(super) async fn write(&mut self, client: &Client) -> Result<(), kube::Error> {
+        let last = self.written.as_ref().unwrap_or(self.autoscaler);
+        if last.status.as_ref() != Some(&self.status) {
+            let changed = HorizontalPodAutoscaler { status: Some(self.status.clone()), ..last.clone() };
+            let api = Api::namespaced(client.clone(), &changed.namespace().unwrap_or_default());
+            self.written = Some(api.replace_status(&changed.name_any(), &PostParams::default(), &changed).await?);
+        }
+        Ok(())
+    }
+
     pub(super) fn set(&mut self, type_: &str, holds: bool, (reason, message): (&str, &str)) {
         let status = if holds { "True" } else { "False" };
         let since = self.stored(type_, status).and_then(|stored| stored.last_transition_time.clone());

@@ -1,7 +1,7 @@
 use super::behavior::ScalingHistory;
 use super::controller::Controller;
 use super::replicas::{Sample, Workload};
-use super::report::{ACTIVE, Report};
+use super::report::{ACTIVE, AT_ZERO, Report};
 use crate::Context;
 use crate::discover::Kind;
 use crate::testing::{context, context_with_events, posted_events, typed};
@@ -269,6 +269,72 @@ async fn long_selectors_of_other_autoscalers_are_not_compared_with_each_pod() {
     }
 }
 
+#[tokio::test]
+async fn the_search_for_a_second_autoscaler_does_not_hold_the_thread() {
+    let selector = (0..200).map(|number| format!("!{number},")).collect::<String>() + "z";
+    let context = context(&client_with_selector(selector));
+    let controller = Controller::new(&context);
+    for number in 0..50 {
+        add_and_sync(&context, &controller, &format!("other{number}"), "bare").await;
+    }
+    (0..100).for_each(|number| context.informers.pods.apply(pod(&number.to_string(), "True")));
+    let ((), polls) = crate::testing::count_polls(add_and_sync(&context, &controller, "web", "web")).await;
+    assert!(polls > 100, "{polls}");
+}
+
+#[tokio::test]
+async fn a_workload_is_scaled_to_zero_only_after_the_status_has_recorded_it() {
+    for (status_code, scale_code, expected) in [
+        (200, 200, "version 1 at zero; scale; version 2 at zero"),
+        (409, 200, "version 1 at zero; version 1"),
+        (200, 403, "version 1 at zero; scale; version 2"),
+        (200, 500, "version 1 at zero; scale; version 2 at zero"),
+        // The client has repeated a write that was stored after its timeout.
+        (200, 409, "version 1 at zero; scale; version 2 at zero"),
+    ] {
+        let written = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&written);
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let (uri, log) = (request.uri().to_string(), Arc::clone(&log));
+            async move {
+                let body = request.into_body().collect_bytes().await?;
+                let (code, response) = match serde_json::from_slice::<Value>(&body) {
+                    Ok(mut autoscaler) if uri.contains("/status") => {
+                        let conditions = autoscaler["status"]["conditions"].as_array().unwrap();
+                        let is_at_zero = conditions.iter().any(|one| one["type"] == AT_ZERO && one["status"] == "True");
+                        let version = std::mem::replace(&mut autoscaler["metadata"]["resourceVersion"], json!("2"));
+                        let suffix = if is_at_zero { " at zero" } else { "" };
+                        log.lock().push(format!("version {}{suffix}", version.as_str().unwrap()));
+                        (status_code, autoscaler)
+                    }
+                    Ok(scale) => {
+                        log.lock().push("scale".to_owned());
+                        (scale_code, scale)
+                    }
+                    Err(_) if uri.contains("external") => (200, json!({"items": [{"value": "0"}]})),
+                    Err(_) if !log.lock().is_empty() => (200, json!({"spec": {"replicas": 0}})),
+                    Err(_) => (200, respond(&uri)),
+                };
+                let response = if code == 200 { response } else { json!({"status": "Failure", "code": code}) };
+                let body = Body::from(response.to_string().into_bytes());
+                Ok::<_, kube::Error>(http::Response::builder().status(code).body(body).unwrap())
+            }
+        });
+        let context = context(&kube::Client::new(service, "a"));
+        let at_once =
+            json!({"stabilizationWindowSeconds": 0, "policies": [{"type": "Pods", "value": 9, "periodSeconds": 1}]});
+        let spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"},
+            "minReplicas": 0, "maxReplicas": 9, "behavior": {"scaleDown": at_once},
+            "metrics": [{"external": {"metric": {"name": "q"}, "target": {"averageValue": "1"}}}]});
+        let metadata = json!({"name": "h", "namespace": "a", "resourceVersion": "1"});
+        context.informers.autoscalers.apply(typed(json!({"metadata": metadata, "spec": spec})));
+        let resource = ApiResource::erase::<Deployment>(&());
+        let kinds = [Kind { resource, namespaced: true, is_preferred: true, verbs: Vec::new() }];
+        Controller::new(&context).reconcile(&Key::new("a", "h"), &kinds, at(1000)).await.unwrap();
+        assert_eq!(written.lock().join("; "), expected, "{status_code} {scale_code}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_second_autoscaler_of_a_large_workload_is_found_among_many() {
     let (context, server) = context_with_events(&client_with_selector("app=db".to_owned()));
@@ -300,7 +366,7 @@ async fn the_metrics_of_pods_are_read_in_pieces() {
 #[test]
 fn a_long_selector_is_truncated_in_a_condition() {
     let (autoscaler, recorder) = (Default::default(), api_client::Recorder::disconnected("test"));
-    let mut report = Report { autoscaler: &autoscaler, recorder: &recorder, status: Default::default(), now: at(0) };
+    let mut report = Report::new(&autoscaler, &recorder, at(0));
     report.set(ACTIVE, false, ("AmbiguousSelector", &"x".repeat(64_000)));
     assert_eq!(report.status.conditions.unwrap()[0].message.as_ref().unwrap().len(), 4096);
 }
