@@ -25,8 +25,8 @@ pub const ENDPOINTS_MAX: usize = 100;
 /// Limit for the memory of a Service's labels times the number of its [`Groups`]. Further groups get no slices. Each slice has a
 /// copy of the labels, and with a named port each pod can be a group of its own.
 const COPIED_LABELS_BYTES_MAX: usize = 32 << 20;
-/// Approximate memory of a label without its key and value.
-const LABEL_OVERHEAD_BYTES: usize = 128;
+/// Approximate memory of a label or annotation without its key and value.
+pub(crate) const LABEL_OVERHEAD_BYTES: usize = 128;
 
 /// Changes to the slices of a Service.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -2,14 +2,14 @@
 
 use crate::endpoints::Subsets;
 use crate::endpoints::plan::LEADER;
-use crate::endpointslice::plan::{MANAGED_BY, Plan, SERVICE_NAME};
+use crate::endpointslice::plan::{LABEL_OVERHEAD_BYTES, MANAGED_BY, Plan, SERVICE_NAME};
 use crate::objects::{Labels, annotation, controller_reference, is_terminating, name};
 use crate::trigger_time::LAST_CHANGE;
 use k8s_openapi::api::core::v1::{self, EndpointAddress, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Addresses of one subset that are mirrored (kube-controller-manager: `--mirroring-max-endpoints-per-subset`). An event
 /// reports skipped ones.
 pub const ADDRESSES_MAX: usize = 1000;
-/// Total size of the slices of one Endpoints object, as JSON. Each slice has its own copies of the addresses and of the
+/// Approximate memory of the slices of one Endpoints object. Each slice has its own copies of the addresses and of the
 /// object's metadata, so that without a limit they could be thousands of times larger than the object. Further subsets are
 /// not mirrored.
 pub const SLICES_BYTES_MAX: usize = 32 << 20;
@@ -104,10 +104,15 @@ fn wanted(endpoints: &Endpoints, mirror: &mut Mirror) -> Vec<(&'static str, Vec<
     }
     let mut wanted = Vec::new();
     let mut subsets = subsets.pack();
-    let metadata_bytes = json_bytes(&endpoints.metadata);
+    let meta = &endpoints.metadata;
+    let entries: usize = meta.labels.iter().chain(&meta.annotations).map(BTreeMap::len).sum();
+    let metadata_bytes = json_bytes(meta) + entries * LABEL_OVERHEAD_BYTES;
     let mut left_bytes = SLICES_BYTES_MAX;
     while let Some(subset) = subsets.next() {
-        let Some(left) = left_bytes.checked_sub(metadata_bytes + json_bytes(&subset)) else {
+        let addresses = subset.addresses.iter().chain(&subset.not_ready_addresses).flatten();
+        let is_six: BTreeSet<bool> = addresses.map(|address| address.ip.contains(':')).collect();
+        // Each family has its own slice.
+        let Some(left) = left_bytes.checked_sub(is_six.len() * metadata_bytes + json_bytes(&subset)) else {
             mirror.too_many += 1 + subsets.len();
             break;
         };

@@ -98,6 +98,17 @@ fn many_small_subsets_are_all_mirrored() {
 }
 
 #[test]
+fn slices_that_repeat_many_short_labels_are_limited() {
+    const LABELS: usize = 20_000;
+    let subset = |n: usize| json!({"addresses": [{"ip": format!("10.0.0.{n}")}, {"ip": format!("fd::{n}")}], "ports": [{"port": n}]});
+    let mut endpoints = endpoints((1..=30).map(subset).collect());
+    endpoints.metadata.labels = Some((0..LABELS).map(|number| (number.to_string(), String::new())).collect());
+    let mirror = plan::mirror(&endpoints, &[]);
+    let copied_bytes = mirror.plan.create.len() * LABELS * 100;
+    assert!((1..SLICES_BYTES_MAX).contains(&copied_bytes) && mirror.too_many > 0, "{copied_bytes}");
+}
+
+#[test]
 fn slices_that_repeat_large_addresses_are_limited() {
     // Every port has the same large addresses and one of its own, so that no two ports share a subset.
     let large_bytes = 100_000;
