@@ -155,9 +155,14 @@ impl Controller {
         }
         if let Some(node) = node.as_ref().filter(|_| attached != reported) {
             // The status is written before detaching, so that the kubelet starts no new mounts. The patch fails if the node
-            // has changed, because `volumesInUse` may then be outdated.
+            // has changed, because `volumesInUse` may then be outdated. For a node that is out of service only the UID is checked;
+            // otherwise its kubelet could block the detach by constantly updating the status.
+            let metadata = match has_out_of_service_taint(node) {
+                true => json!({ "uid": node.metadata.uid }),
+                false => json!({ "resourceVersion": node.metadata.resource_version }),
+            };
             let list: Value = attached.iter().map(|name| json!({ "name": name, "devicePath": "" })).collect();
-            let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": list } });
+            let patch = json!({ "metadata": metadata, "status": { "volumesAttached": list } });
             Api::<Node>::all(self.client.clone())
                 .patch_status(&key.name, &PatchParams::default(), &Patch::Merge(patch))
                 .await?;

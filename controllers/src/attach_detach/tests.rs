@@ -157,3 +157,22 @@ async fn a_node_that_is_out_of_service_loses_its_volumes_without_its_annotation(
         assert_eq!(server.get(&path).is_some(), is_kept);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_is_out_of_service_cannot_keep_its_volumes_by_changing_its_status() {
+    let (server, path) = (Server::default(), format!("{ATTACHMENTS}/{ON_C}"));
+    let context = context(&server.client());
+    let (informers, controller) = (&context.informers, Controller::new(&context));
+    let volume: PersistentVolume =
+        typed(json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "b", "volumeHandle": "a"}}}));
+    server.put(&path, json!(Volume::of(&volume).unwrap().attachment("c")));
+    informers.volumes.apply(typed(json!(volume)));
+    informers.attachments.apply(typed(server.get(&path).unwrap()));
+    let mut node = json!({"metadata": {"name": "c", "uid": "c"}, "status": {"volumesAttached": [{"name": "x", "devicePath": ""}]},
+        "spec": {"taints": [{"key": "node.kubernetes.io/out-of-service"}]}});
+    server.put("/api/v1/nodes/c", node.clone());
+    node["metadata"]["resourceVersion"] = json!("outdated");
+    informers.nodes.apply(typed(node));
+    controller.reconcile(&Key::new("", "c")).await.unwrap();
+    assert!(server.get(&path).is_none());
+}
