@@ -96,6 +96,7 @@ mod tests {
     use super::*;
     use crate::testing::{context, recorder, typed};
     use api_client::Cached;
+    use api_client::devices::CLAIMS_MAX;
     use api_client::testing::Server;
     use serde_json::{Value, json};
 
@@ -128,6 +129,24 @@ mod tests {
         controller.sync_claim(Key::new("a", "released")).await.unwrap();
         assert_eq!(server.writes().iter().filter(|write| write.contains("/resourceclaims")).count(), 3);
         assert_eq!(server.objects().iter().filter(|(_, object)| object["spec"] == spec).count(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_pod_with_too_many_claims_to_run_gets_none() {
+        for (count, created) in [(CLAIMS_MAX, CLAIMS_MAX), (CLAIMS_MAX + 1, 0)] {
+            let (server, informers) = (Server::default(), Arc::new(Informers::detached()));
+            let meta = |name: &str| json!({"name": name, "namespace": "a", "uid": name});
+            informers.claim_templates.apply(trimmed(json!({"metadata": meta("t"), "spec": {"spec": {}}})));
+            let entry = |number| json!({"name": format!("c{number}"), "resourceClaimTemplateName": "t"});
+            let pod =
+                json!({"metadata": meta("p"), "spec": {"resourceClaims": Value::from_iter((0..count).map(entry))}});
+            server.put("/api/v1/namespaces/a/pods/p", pod.clone());
+            informers.pods.apply(typed(pod));
+            let writes = Writes::new(&informers.resource_claims);
+            let controller = Arc::new(Controller { client: server.client(), recorder: recorder(), informers, writes });
+            assert_eq!(controller.sync_pod(Key::new("a", "p")).await.unwrap(), api_client::worker::Next::Wait);
+            assert_eq!(server.writes().iter().filter(|write| write.contains("/resourceclaims")).count(), created);
+        }
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! Rules by which claims and PersistentVolumes are bound. Scheduler, controllers and provisioners share them
 //! (Kubernetes: `component-helpers/storage/volume`). Pure.
 
-use crate::selector::{matches_labels, matches_term};
+use crate::selector::{matches_labels, matches_term, selector_size};
 use api_machinery::machines;
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Annotation of a claim whose binding is complete.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+/// Limit for the [`requirements`] of a claim, or of all waiting claims of a pod. Each is compared with all free volumes.
+pub const REQUIREMENTS_MAX: usize = 512;
 /// Annotation of a claim or volume that a controller bound, not a user.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// Annotation of a claim with the node for which its volume is created.
@@ -204,6 +206,12 @@ pub fn has_same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -
     let is_block = |mode: Option<&String>| mode.is_some_and(|mode| mode == "Block");
     let own = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref());
     is_block(own) == is_block(claim.spec.as_ref().and_then(|spec| spec.volume_mode.as_ref()))
+}
+
+/// Number of requirements of a claim: one for its capacity, plus its access modes and the keys and values of its selector.
+pub fn requirements(claim: &PersistentVolumeClaim) -> usize {
+    let Some(spec) = &claim.spec else { return 1 };
+    1 + spec.access_modes.as_ref().map_or(0, Vec::len) + selector_size(spec.selector.as_ref())
 }
 
 /// Finds the volume for a claim: the one that is reserved for it, or the smallest available one that meets its requirements.

@@ -3,8 +3,8 @@
 use crate::objects::has_finalizer;
 use api_client::events::Level;
 use api_client::volumes::{
-    self, BIND_COMPLETED, FINALIZER, PROVISIONED_BY, SELECTED_NODE, annotation, belongs_to, claim_of, has_same_mode,
-    waits_for_consumer,
+    self, BIND_COMPLETED, FINALIZER, PROVISIONED_BY, REQUIREMENTS_MAX, SELECTED_NODE, annotation, belongs_to, claim_of,
+    has_same_mode, waits_for_consumer,
 };
 use api_machinery::machines;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -105,13 +105,18 @@ pub(super) fn may_keep(claim: &PersistentVolumeClaim, volume: &PersistentVolume)
 fn unbound_claim_step(state: &ClaimState<'_>) -> (ClaimStep, Option<Note>) {
     let claim = state.claim;
     let waits = state.class.is_some_and(waits_for_consumer);
-    if let Some(volume) = volumes::best_match(claim, state.volumes, None, waits) {
+    let is_too_large = volumes::requirements(claim) > REQUIREMENTS_MAX;
+    if let Some(volume) = volumes::best_match(claim, state.volumes, None, waits || is_too_large) {
         return (ClaimStep::Bind(Arc::clone(volume)), None);
     }
     if let Some(class) = state.default_class.filter(|_| !volumes::has_class(claim)) {
         return (ClaimStep::SetClass(class.to_owned()), None);
     }
     let note = |level, reason, message: String| (ClaimStep::Pending, Some((level, reason, message)));
+    if is_too_large {
+        let message = format!("the claim has {REQUIREMENTS_MAX} or more access modes and selector entries");
+        return note(Level::Warning, "FailedBinding", message);
+    }
     if waits && annotation(claim, SELECTED_NODE).is_none() {
         let message = "waiting for first consumer to be created before binding".to_owned();
         return note(Level::Normal, "WaitForFirstConsumer", message);

@@ -373,3 +373,12 @@ async fn a_different_volume_mode_is_reported_on_volume_and_claim() {
     assert!(messages.contains(r#"to requested PersistentVolumeClaim "data" due to"#), "{messages}");
     assert!(messages.contains(r#"Cannot bind PersistentVolume "disk" to requested"#), "{messages}");
 }
+
+#[test]
+fn a_claim_with_very_many_requirements_is_compared_only_with_volumes_that_are_reserved_for_it() {
+    let modes = |count| claim(json!({}), json!({"accessModes": vec!["ReadWriteOnce"; count]}));
+    let (free, reserved) = (volume(json!({}), json!({})), volume(json!({}), reference("data", "u")));
+    assert_eq!(step(modes(511), Some(free.clone()), None), "bind");
+    assert_eq!(step(modes(512), Some(reserved), None), "bind");
+    assert_eq!(step(modes(512), Some(free), Some(("x.io/p", "Immediate"))), "wait: FailedBinding");
+}

@@ -4,7 +4,7 @@ use super::{Controller, POD_CLAIM_NAME, is_done};
 use crate::objects::{annotation, controller_reference, error_message, is_terminating, name, node_name, uid};
 use api_client::Key;
 use api_client::cached::unpack_claim;
-use api_client::devices::{ClaimName, allocation, claims_of_pod, consumer, is_reserved_for};
+use api_client::devices::{CLAIMS_MAX, ClaimName, allocation, claims_of_pod, consumer, is_reserved_for};
 use api_client::events::Level;
 use api_client::worker::Next;
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Longest prefix of a claim's name. The server would shorten longer ones at the end, and drop the name of the entry.
 const PREFIX_BYTES_MAX: usize = 57;
+/// Reason of events.
+const CREATION_FAILED: &str = "FailedResourceClaimCreation";
 
 impl Controller {
     pub(super) async fn sync_pod(self: Arc<Self>, key: Key) -> Result<Next, kube::Error> {
@@ -26,6 +28,12 @@ impl Controller {
         }
         let pod = self.informers.pods.index().get(&key).filter(|pod| !is_done(pod) && !is_terminating(&pod.metadata));
         let Some(pod) = pod else { return Ok(Next::Wait) };
+        // The scheduler and the node reject such a pod.
+        if claims_of_pod(&pod).filter(|(entry, _)| entry.resource_claim_name.is_none()).count() > CLAIMS_MAX {
+            let message = format!("the pod has more than {CLAIMS_MAX} ResourceClaims");
+            self.recorder.event(pod.as_ref(), Level::Warning, CREATION_FAILED, message);
+            return Ok(Next::Wait);
+        }
         let (mut statuses, mut next) = (Vec::new(), Next::Wait);
         let existing = self.generated_claims(&pod);
         for (entry, claim_name) in claims_of_pod(&pod) {
@@ -39,7 +47,7 @@ impl Controller {
                         Ok(name) => statuses.push(json!({ "name": entry.name, "resourceClaimName": name })),
                         Err(error) => {
                             let message = format!("PodResourceClaim {}: {error}", entry.name);
-                            self.recorder.event(pod.as_ref(), Level::Warning, "FailedResourceClaimCreation", message);
+                            self.recorder.event(pod.as_ref(), Level::Warning, CREATION_FAILED, message);
                             next = Next::Retry;
                             break;
                         }

@@ -1,9 +1,9 @@
 //! Decides on which nodes the claims of a pod are or can be bound. Pure.
 
-use api_client::selector::{matches_labels, selector_size};
+use api_client::selector::matches_labels;
 use api_client::volumes::{
-    NO_PROVISIONER, PodClaim, SELECTED_NODE, annotation, belongs_to, best_match, check_owner, claim_of, class_of_claim,
-    distinct_claims, fits_node, is_bound, volume_name, waits_for_consumer,
+    NO_PROVISIONER, PodClaim, REQUIREMENTS_MAX, SELECTED_NODE, annotation, belongs_to, best_match, check_owner,
+    claim_of, class_of_claim, distinct_claims, fits_node, is_bound, requirements, volume_name, waits_for_consumer,
 };
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -17,8 +17,6 @@ const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affini
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_CAPACITY: &str = "node(s) did not have enough free storage";
 const VOLUME_GONE: &str = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-/// Limit for the [`requirements`] of all waiting claims of a pod. Each is compared with the free volumes of every node.
-const REQUIREMENTS_MAX: usize = 512;
 
 /// The claims of a pod, sorted by what they require of a node.
 #[derive(Clone, Debug, Default)]
@@ -216,12 +214,6 @@ impl PodClaims {
         }
         Some(choices)
     }
-}
-
-/// Counts the size of a claim, its access modes, and the keys and values of its selector.
-fn requirements(claim: &PersistentVolumeClaim) -> usize {
-    let Some(spec) = &claim.spec else { return 1 };
-    1 + spec.access_modes.as_ref().map_or(0, Vec::len) + selector_size(spec.selector.as_ref())
 }
 
 fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
