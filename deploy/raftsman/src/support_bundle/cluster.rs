@@ -10,6 +10,8 @@ use serde_json::Value;
 use std::path::Path;
 
 const PAGE_OBJECTS: u32 = 100;
+/// After a page that is too long, the number of objects per page is divided by this.
+const PAGE_DIVISOR: u32 = 5;
 
 /// The response to a GET request.
 pub(super) fn page(data_dir: &Path, path: &str) -> Result<String> {
@@ -29,6 +31,11 @@ pub(super) async fn list(client: &Client, path: &str, bytes_max: usize) -> Resul
     let (mut params, mut lines) = (ListParams::default().limit(PAGE_OBJECTS), String::new());
     loop {
         let page = fetch(client, kube::core::Request::new(path).list(&params)?).await?;
+        if let Some(limit) = params.limit.as_mut().filter(|limit| page.len() >= SOURCE_BYTES_MAX && **limit > 1) {
+            // The page was cut, for example because of large annotations.
+            *limit = limit.div_ceil(PAGE_DIVISOR);
+            continue;
+        }
         let mut page: Value = serde_json::from_str(&page).context("the response is too large or not JSON")?;
         for object in page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
             if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {

@@ -28,6 +28,9 @@ const SYSTEM_FILES: [&str; 11] = [
 const JOURNAL_ARGUMENTS: [&str; 5] =
     ["--unit=raftsman", "--unit=raftsman-agent", "--lines=50000", "--output=short-iso-precise", "--no-pager"];
 const READ_BYTES: u64 = 64 << 10;
+/// The journal splits lines into pieces of 48 KiB. Only audit events are that long.
+const JOURNAL_PIECE_BYTES_MIN: usize = 40 << 10;
+const HAS_AUDIT_EVENTS: &str = "left out, because it contains audit events (--audit-log-path -)";
 
 pub(super) fn is_agent(data_dir: &Path) -> bool {
     data_dir.join("agent").is_dir()
@@ -62,7 +65,19 @@ pub(super) fn settings(path: &Path) -> Result<String> {
 }
 
 pub(super) fn journal() -> Result<String> {
-    output("journalctl", &JOURNAL_ARGUMENTS)
+    let text = output("journalctl", &JOURNAL_ARGUMENTS)?;
+    reject_audit_events_in_journal(&text)?;
+    Ok(text)
+}
+
+/// As [`reject_audit_events`]. Also finds the later pieces of an event whose beginning is not in the text.
+pub(super) fn reject_audit_events_in_journal(text: &str) -> Result<()> {
+    // A line begins with `TIME HOST raftsman[PID]: `.
+    let messages = || text.lines().filter_map(|line| Some(line.split_once("]: ")?.1));
+    // This field follows the objects of an event.
+    let has_last_piece = messages().next().is_some_and(|first| first.contains(r#","requestReceivedTimestamp":""#));
+    ensure!(!has_last_piece && messages().all(|message| message.len() < JOURNAL_PIECE_BYTES_MIN), HAS_AUDIT_EVENTS);
+    reject_audit_events(messages())
 }
 
 pub(super) fn log(path: &Path) -> Result<String> {
@@ -73,7 +88,18 @@ pub(super) fn log(path: &Path) -> Result<String> {
         file.seek(SeekFrom::Start(start))?;
         tail(file, SOURCE_BYTES_MAX)
     };
-    read().with_context(|| format!("cannot read {}", path.display()))
+    let text = read().with_context(|| format!("cannot read {}", path.display()))?;
+    reject_audit_events(text.lines())?;
+    Ok(text)
+}
+
+/// Fails for a log that contains the audit log, which can have the bodies of Secrets. Dropping its lines would not be enough, because
+/// the journal splits long ones.
+fn reject_audit_events<'a>(mut messages: impl Iterator<Item = &'a str>) -> Result<()> {
+    let is_json = |message: &str| message.starts_with(r#"{"kind":"Event","apiVersion":"audit.k8s.io/"#);
+    let is_legacy = |message: &str| message.split_once(' ').is_some_and(|(_time, rest)| rest.starts_with("AUDIT: "));
+    ensure!(!messages.any(|message| is_json(message) || is_legacy(message)), HAS_AUDIT_EVENTS);
+    Ok(())
 }
 
 /// The last lines, up to `bytes_max`. A line that is cut is dropped, since the rest of a token would not be recognized.

@@ -58,6 +58,31 @@ fn the_bundle_of_a_stopped_server_has_settings_and_logs_but_no_credentials() {
 }
 
 #[test]
+fn a_log_with_audit_events_is_left_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","requestObject":{"data":{"db":"aGlkZGVu"}}}"#;
+    let legacy = r#"2027-01-01T00:00:00Z AUDIT: id="1" uri="/exec?command=hidden""#;
+    for event in [json, legacy] {
+        // A tenant can cause a message that quotes such a text.
+        for (line, is_kept) in [(event.to_owned(), false), (format!("2027-01-01T00:00:00Z WARN a[1]: {event}"), true)] {
+            fs::write(folder.path().join("server.log"), format!("first\n{line}\nlast\n")).unwrap();
+            assert_eq!(machine::log(&folder.path().join("server.log")).is_ok(), is_kept, "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_journal_with_a_piece_of_an_audit_event_is_left_out() {
+    let (middle, end) = ("x".repeat(48 << 10), r#""db":"aGlkZGVu"}},"requestReceivedTimestamp":"2027"}"#);
+    let start = r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1""#;
+    for (messages, is_kept) in [(["a", start], false), ([&middle, end], false), ([end, "a"], false), (["a", end], true)]
+    {
+        let journal = messages.map(|message| format!("2027-01-01T00:00:00+0000 one raftsman[1]: {message}\n")).concat();
+        assert_eq!(machine::reject_audit_events_in_journal(&journal).is_ok(), is_kept);
+    }
+}
+
+#[test]
 fn a_source_that_hangs_is_left_out() {
     let (_release, released) = sync_channel::<String>(1);
     let source: Source = ("slow", Box::new(move || -> Result<String> { Ok(released.recv()?) }));
@@ -85,6 +110,24 @@ async fn an_endless_list_is_cut_and_has_no_annotations() {
         lines.lines().collect::<Vec<_>>(),
         [r#"{"metadata":{"name":"a"}}"#, r#"{"metadata":{"name":"b"}}"#, r#""further objects are left out""#]
     );
+}
+
+#[tokio::test]
+async fn a_page_with_large_annotations_is_read_in_smaller_pages() {
+    const OBJECTS: usize = 40;
+    let server = tower::service_fn(|request: http::Request<Body>| async move {
+        let number = |name: &str| {
+            request.uri().query().unwrap().split('&').find_map(|pair| pair.strip_prefix(name)?.parse::<usize>().ok())
+        };
+        let start = number("continue=").unwrap_or(0);
+        let end = OBJECTS.min(start + number("limit=").unwrap());
+        let item = |name| json!({"metadata": {"name": name, "annotations": {"a": "x".repeat(250_000)}}});
+        let token = (end < OBJECTS).then(|| end.to_string());
+        let page = json!({"metadata": {"continue": token}, "items": Vec::from_iter((start..end).map(item))});
+        Ok::<_, Infallible>(http::Response::new(Body::from(page.to_string().into_bytes())))
+    });
+    let lines = cluster::list(&kube::Client::new(server, "default"), "/api/v1/events", 10_000).await.unwrap();
+    assert_eq!(lines.lines().count(), OBJECTS);
 }
 
 #[test]
