@@ -17,6 +17,7 @@ mod status;
 mod strategy;
 mod webhook;
 
+pub use convert::check_import;
 pub(crate) use definitions::Definitions;
 pub(crate) use resource::SELECTABLE_FIELDS_MAX;
 pub use strategy::Custom;

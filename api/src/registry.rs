@@ -48,6 +48,7 @@ pub use delete::Deleted;
 pub use info::Info;
 pub use kind::{Kind, Kinds};
 pub use strategy::{Column, Cx, FieldManager, Hooks, KindInfo, Strategy};
+pub use typed_size::check_import;
 pub use update::Part;
 
 #[derive(Clone, Debug)]

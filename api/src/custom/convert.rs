@@ -9,8 +9,9 @@ use crate::auth::UserInfo;
 use crate::outbound::turns::NoTurn;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::registry::memory::Reserved;
+use crate::registry::update::RESERVE_BYTES;
 use crate::registry::{Kind, Object, Registry};
-use api_machinery::codec::NESTING_DEPTH_MAX;
+use api_machinery::codec::{self, DECODED_BYTES_MAX, NESTING_DEPTH_MAX};
 use api_machinery::field::{Error, Path};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
@@ -118,11 +119,7 @@ impl Custom {
     /// decoded would fail the lists of all namespaces.
     pub(crate) fn validate_depth(&self, new: &Value, old: Option<&Value>) -> Option<Error> {
         self.resource.webhook.as_ref()?;
-        // Conversions do not move the metadata.
-        let (name, _) = new.as_object()?.iter().filter(|(name, _)| *name != "metadata").find(|(name, field)| {
-            let depth = value::depth(field);
-            depth > DEPTH_WITH_WEBHOOK_MAX && old.is_none_or(|old| depth > value::depth(&old[name.as_str()]))
-        })?;
+        let name = too_deep_for_webhook(new, old)?;
         let detail = format!("can have at most {DEPTH_WITH_WEBHOOK_MAX} levels in a kind with a conversion webhook");
         Some(Error::forbidden(&Path::root(name.clone()), detail))
     }
@@ -301,6 +298,34 @@ impl Registry {
         }
         Ok(object)
     }
+}
+
+/// Checks that a custom object from another cluster is within the limits of a write. `has_webhook` is true if its kind has a
+/// conversion webhook.
+///
+/// # Errors
+/// Describes the limit that the object exceeds.
+pub fn check_import(object: &Value, has_webhook: bool) -> Result<(), String> {
+    let bytes_max = DECODED_BYTES_MAX + RESERVE_BYTES;
+    if value::depth(object) > DEPTH_MAX {
+        Err(format!("has more than {DEPTH_MAX} levels"))
+    } else if has_webhook && too_deep_for_webhook(object, None).is_some() {
+        Err(format!("has a field with more than {DEPTH_WITH_WEBHOOK_MAX} levels in a kind with a conversion webhook"))
+    } else if codec::memory_bytes(object) > bytes_max {
+        Err(format!("needs more than {} MiB when it is decoded", bytes_max >> 20))
+    } else {
+        Ok(())
+    }
+}
+
+/// The name of a top-level field that exceeds [`DEPTH_WITH_WEBHOOK_MAX`] and is deeper than in `old`.
+fn too_deep_for_webhook<'a>(new: &'a Value, old: Option<&Value>) -> Option<&'a String> {
+    // Conversions do not move the metadata.
+    let (name, _) = new.as_object()?.iter().filter(|(name, _)| *name != "metadata").find(|(name, field)| {
+        let depth = value::depth(field);
+        depth > DEPTH_WITH_WEBHOOK_MAX && old.is_none_or(|old| depth > value::depth(&old[name.as_str()]))
+    })?;
+    Some(name)
 }
 
 pub(super) fn too_many_defaults() -> Status {

@@ -7,7 +7,7 @@
 //! Fields without a schema become maps, where Go keeps their text. Informers remove them or keep them as text, except for the
 //! `managedFields` in the templates of workloads, which controllers compare and write back.
 
-use super::Kind;
+use super::{Kind, KindInfo};
 use api_machinery::codec::memory_bytes;
 use api_machinery::field::{Error, Path};
 use api_machinery::schema::{Definition, Schema, Shape};
@@ -35,19 +35,37 @@ pub(super) fn validate(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<
     if kind.custom().is_some() {
         return None;
     }
-    let schema = Schema::built_in();
-    let (field, detail) = find_excess(|| kind.definition(schema), new, old).or_else(|| {
-        // The data of a revision has no schema, but controllers decode the pod template in it. It is immutable.
-        // The schema of a DaemonSet fits, because it also has the template at `spec.template`.
-        let data = (kind.info.kind == "ControllerRevision" && old.is_none()).then(|| &new["data"])?;
-        let (_, detail) = find_excess(|| schema.kind("apps", "v1", "DaemonSet"), data, None)?;
-        Some(("data", detail))
-    })?;
+    let (field, detail) = find_in_object(&kind.info.kind, || kind.definition(Schema::built_in()), new, old)?;
     Some(Error::forbidden(&Path::root(field), detail))
+}
+
+/// Checks that an object of a built-in kind from another cluster is within these limits.
+///
+/// # Errors
+/// Describes the limit that the object exceeds.
+pub fn check_import(info: &KindInfo, object: &Value) -> Result<(), String> {
+    let definition = || Schema::built_in().kind(info.group, info.version, info.kind);
+    find_in_object(info.kind, definition, object, None)
+        .map_or(Ok(()), |(field, detail)| Err(format!("{field} {detail}")))
 }
 
 /// A top-level field that exceeds a limit, and the error message.
 type Excess = (&'static str, String);
+
+fn find_in_object(
+    kind: &str,
+    definition: impl Fn() -> Option<&'static Definition>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Option<Excess> {
+    find_excess(definition, new, old).or_else(|| {
+        // The data of a revision has no schema, but controllers decode the pod template in it. It is immutable.
+        // The schema of a DaemonSet fits, because it also has the template at `spec.template`.
+        let data = (kind == "ControllerRevision" && old.is_none()).then(|| &new["data"])?;
+        let (_, detail) = find_excess(|| Schema::built_in().kind("apps", "v1", "DaemonSet"), data, None)?;
+        Some(("data", detail))
+    })
+}
 
 fn find_excess(
     definition: impl Fn() -> Option<&'static Definition>,

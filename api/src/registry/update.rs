@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 /// Memory above [`DECODED_BYTES_MAX`] that only updates of the status, and updates that remove a finalizer, may add to an object.
 /// So controllers can still handle an object that its owner has filled.
-const RESERVE_BYTES: usize = 8 * 1024 * 1024;
+pub(crate) const RESERVE_BYTES: usize = 8 * 1024 * 1024;
 /// The part of [`RESERVE_BYTES`] that a node cannot use, so that controllers can mark its pods as not ready.
 const CONTROLLER_RESERVE_BYTES: usize = 64 * 1024;
 

@@ -5,7 +5,7 @@ mod ephemeral_containers;
 mod label_keys;
 pub(crate) mod references;
 mod resize;
-mod size_reserve;
+pub mod size_reserve;
 mod status;
 mod update;
 pub(crate) mod warnings;

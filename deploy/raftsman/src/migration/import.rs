@@ -27,11 +27,14 @@ pub(crate) struct Arguments {
     /// Leave out the keys of etcd that begin with this; may be repeated
     #[arg(long, value_name = "PREFIX")]
     skip: Vec<String>,
+    /// Leave out exactly this key of etcd; may be repeated
+    #[arg(long, value_name = "KEY")]
+    skip_key: Vec<String>,
     #[command(flatten, next_help_heading = "Settings of the server, instead of those of the old cluster")]
     settings: Settings,
 }
 
-pub(crate) fn run(Arguments { snapshot, pki, skip, settings: given }: Arguments) -> Result<()> {
+pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: Arguments) -> Result<()> {
     ensure!(
         given.etcd_servers.is_none() && given.join.is_none() && given.initial_cluster.is_none(),
         "an import creates one server with its own store; further servers join it with `raftsman member add`"
@@ -45,7 +48,9 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, settings: given }: Arguments)
 
     let archive = Archive::open(&snapshot).with_context(|| snapshot.display().to_string())?;
     ensure!(archive.manifest().is_none(), "{} is a backup of Raftsman: use `raftsman restore`", snapshot.display());
-    let (contents, cluster) = objects::convert(archive.contents()?, encryption.as_ref(), &skip)?;
+    let mut contents = archive.contents()?;
+    contents.pairs.retain(|pair| !skip_key.iter().any(|key| pair.key == key.as_bytes()));
+    let (contents, cluster) = objects::convert(contents, encryption.as_ref(), &skip)?;
     cluster.check_ca(&keys.ca.certificate)?;
     let (settings, warnings) = cluster.settings(given, &keys.names)?;
     // The server finds the copy of that file among its keys.

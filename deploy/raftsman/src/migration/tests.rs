@@ -422,6 +422,45 @@ fn keys_that_cannot_be_converted_are_reported_together_and_can_be_skipped() {
 }
 
 #[test]
+fn objects_beyond_the_limits_of_the_api_are_reported() {
+    let mut old = Old::small();
+    // Each of these characters takes six bytes in JSON.
+    let (long, padding) = (json!({"data": {"a": "\u{1}".repeat(300_000)}}), "x".repeat(1530 * 1024));
+    old.put("configmaps", "v1", "ConfigMap", "default/long", long.clone());
+    old.put("configmaps", "v1", "ConfigMap", "default/longer", long);
+    old.put("configmaps", "v1", "ConfigMap", "default/long-2", json!({"data": {"a": padding}}));
+    let mut managed = object("v1", "ConfigMap", "default/managed", json!({"data": {"a": padding}}));
+    managed["metadata"]["managedFields"] = json!([{"manager": "x".repeat(10_000)}]);
+    old.set("/registry/configmaps/default/managed", encoded(&managed));
+    old.put("pods", "v1", "Pod", "default/full", json!({"spec": {"hostname": padding}}));
+    let template = json!({"spec": {"volumes": vec![json!({"name": "v"}); 15_000]}});
+    old.put("replicasets", "apps/v1", "ReplicaSet", "default/volumes", json!({"spec": {"template": template}}));
+    let nested = |levels| (0..levels).fold(json!(0), |inner, _| json!([inner]));
+    for (name, field) in
+        [("allowed", nested(100)), ("deep", nested(101)), ("wide", vec![json!({"a": 0}); 150_000].into())]
+    {
+        let hat = object("example.com/v1", "Hat", &format!("default/{name}"), json!({"a": field}));
+        let key = HAT.replace("red", name);
+        old.set(&key, encryption().seal("example.com", "hats", key.as_bytes(), &hat.to_string().into()).to_vec());
+    }
+    let message = old.failure(WITH_KEYS);
+    for line in [
+        "failed to convert 6 keys",
+        "configmaps/default/longer: longer than the store's limit",
+        "pods/default/full: longer than the store's limit",
+        "replicasets/default/volumes: spec has too many list items",
+        "configmaps/default/long: longer than the store's limit",
+        "hats/default/deep: has a field with more than 100 levels",
+        "hats/default/wide: needs more than 40 MiB",
+    ] {
+        assert!(message.contains(line), "{line} is not in {message}");
+    }
+    // This key is also the beginning of another one.
+    let message = old.failure(&format!("{WITH_KEYS} --skip-key /registry/configmaps/default/long"));
+    assert!(message.contains("failed to convert 5 keys") && message.contains("default/longer:"), "{message}");
+}
+
+#[test]
 fn input_that_does_not_fit_together_is_rejected() {
     let other_key = KeyPair::generate().unwrap();
     for (file, content, expected) in [

@@ -8,7 +8,7 @@ use crate::registry::Cx;
 /// The default limit of a request to the store.
 const STORE_BYTES_MAX: usize = 1536 * 1024;
 /// Reserved for the binding, an eviction and the deletion, and for the overhead of the request.
-const LIFECYCLE_BYTES: usize = 16 * 1024;
+pub const LIFECYCLE_BYTES: usize = 16 * 1024;
 /// Reserved for the status, in addition.
 const STATUS_BYTES: usize = 48 * 1024;
 /// The part of [`STATUS_BYTES`] that a node cannot use, so that controllers can mark its pods as not ready.

@@ -5,10 +5,11 @@ use super::versions;
 use crate::migration::layout::{self, ROOT};
 use anyhow::{Context, Result, bail, ensure};
 use api::registry::Strategy;
+use api::resources::core::pod::size_reserve::LIFECYCLE_BYTES;
 use api_machinery::{codec, meta, value};
 use api_storage::{EncryptionConfig, NewObject, Resource, offline};
 use serde_json::Value;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use store::backup::Contents;
 use store_types::KeyValue;
 
@@ -19,18 +20,27 @@ const DEFINITIONS: &[u8] = b"/registry/apiextensions.k8s.io/customresourcedefini
 /// A key that every cluster has.
 const SYSTEM_NAMESPACE: &str = "/registry/namespaces/kube-system";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// Lines of the error about keys that cannot be converted.
+/// Lines of the error about keys that cannot be converted, apart from those that are [`BeyondLimit`].
 const PROBLEMS_SHOWN_MAX: usize = 30;
+/// Bytes of the transaction of an update, apart from the value and three copies of the key.
+const TRANSACTION_BYTES: usize = 64;
 
 struct Converter<'a> {
     /// By their prefix in etcd. Custom resources have no strategy.
     resources: HashMap<String, (Resource, Option<&'static dyn Strategy>)>,
+    /// Prefixes of the custom resources that have a conversion webhook.
+    with_webhook: HashSet<String>,
     encryption: Option<&'a EncryptionConfig>,
     cluster: Cluster,
 }
 
 /// Keys that cannot be converted, by their first two segments and the reason: the first key, and the number of keys.
 type Problems = BTreeMap<(String, String), (String, usize)>;
+
+/// The reason why the API would reject an object. Each such key is reported, because the others of its resource are not affected.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct BeyondLimit(String);
 
 /// Converts all keys but those that begin with one of `skipped`. Objects are encrypted again as `encryption` defines.
 pub(super) fn convert(
@@ -48,9 +58,13 @@ pub(super) fn convert(
     // Definitions first, because they add resources.
     pairs.sort_by_key(|pair| !pair.key.starts_with(DEFINITIONS));
     let (mut converter, mut problems) = (Converter::new(encryption), Problems::new());
+    let mut beyond_limits = Vec::new();
     for pair in pairs {
         match converter.convert(&pair) {
             Ok(converted) => contents.pairs.push(converted),
+            Err(error) if error.is::<BeyondLimit>() => {
+                beyond_limits.push(format!("  {}: {error}", String::from_utf8_lossy(&pair.key)));
+            }
             Err(error) => {
                 let key = String::from_utf8_lossy(&pair.key).into_owned();
                 let start = key.split_inclusive('/').take(if key.starts_with(ROOT) { 3 } else { 2 }).collect();
@@ -58,19 +72,20 @@ pub(super) fn convert(
             }
         }
     }
-    ensure!(problems.is_empty(), report(&problems));
+    ensure!(problems.is_empty() && beyond_limits.is_empty(), report(&problems, beyond_limits));
     Ok((contents, converter.cluster))
 }
 
-fn report(problems: &Problems) -> String {
-    let count: usize = problems.values().map(|(_, count)| count).sum();
+fn report(problems: &Problems, beyond_limits: Vec<String>) -> String {
+    let count = problems.values().map(|(_, count)| count).sum::<usize>() + beyond_limits.len();
     let mut lines = vec![format!(
-        "failed to convert {count} keys; correct them in the old cluster, or omit them with --skip PREFIX"
+        "failed to convert {count} keys; correct them in the old cluster, or omit them with --skip PREFIX or --skip-key KEY"
     )];
     lines.extend(problems.iter().take(PROBLEMS_SHOWN_MAX).map(|((_, reason), (key, count))| match count - 1 {
         0 => format!("  {key}: {reason}"),
         more => format!("  {key} and {more} more: {reason}"),
     }));
+    lines.extend(beyond_limits);
     lines.join("\n")
 }
 
@@ -81,7 +96,8 @@ impl<'a> Converter<'a> {
             let resource = Resource::new(info.group, info.version, info.resource, info.kind, info.namespaced);
             (layout::prefix(info.group, info.resource), (resource, Some(kind)))
         };
-        Self { resources: layout::stored_kinds().map(entry).collect(), encryption, cluster: Cluster::default() }
+        let resources = layout::stored_kinds().map(entry).collect();
+        Self { resources, with_webhook: HashSet::new(), encryption, cluster: Cluster::default() }
     }
 
     fn convert(&mut self, pair: &KeyValue) -> Result<KeyValue> {
@@ -109,13 +125,28 @@ impl<'a> Converter<'a> {
             name == meta::name(&object) && namespace.is_some() == resource.namespaced,
             "the value is another object"
         );
-        // The server computes the fields of a custom object when it reads one without them.
-        let fields = kind.map(|kind| kind.fields(&object)).unwrap_or_default();
-        let (new_key, mut new_value) =
-            offline::encode(resource, namespace, name, &NewObject { value: &object, fields })?;
-        if let Some(config) = self.encryption {
-            new_value = config.seal(group, plural, &new_key, &new_value);
+        match kind {
+            Some(kind) => api::registry::check_import(kind.info(), &object),
+            None => api::custom::check_import(&object, self.with_webhook.contains(&layout::prefix(group, plural))),
         }
+        .map_err(BeyondLimit)?;
+        let bytes_max = store::REQUEST_BYTES_MAX - if (group, plural) == ("", "pods") { LIFECYCLE_BYTES } else { 0 };
+        let (new_key, new_value) = loop {
+            // The server computes the fields of a custom object when it reads one without them.
+            let fields = kind.map(|kind| kind.fields(&object)).unwrap_or_default();
+            let (key, mut value) = offline::encode(resource, namespace, name, &NewObject { value: &object, fields })?;
+            if let Some(config) = self.encryption {
+                value = config.seal(group, plural, &key, &value);
+            }
+            // JSON can be six times as long as protobuf. Not even the finalizers of a longer object could be removed.
+            if value.len() + 3 * key.len() + TRANSACTION_BYTES <= bytes_max {
+                break (key, value);
+            }
+            // An update would drop them, too.
+            if value::remove(&mut object, &["metadata", "managedFields"]).is_none() {
+                bail!(BeyondLimit(format!("longer than the store's limit of {} KiB as JSON", bytes_max >> 10)));
+            }
+        };
         if pair.key.starts_with(DEFINITIONS) {
             self.define(&object)?;
         }
@@ -128,6 +159,9 @@ impl<'a> Converter<'a> {
         let (group, plural) = (text(&["group"]), text(&["names", "plural"]));
         ensure!(!layout::is_built_in(&group, &plural), "the resource of this definition is built in here");
         let prefix = layout::prefix(&group, &plural);
+        if text(&["conversion", "strategy"]) == "Webhook" {
+            self.with_webhook.insert(prefix.clone());
+        }
         let resource = Resource::new(group, "", plural, text(&["names", "kind"]), text(&["scope"]) == "Namespaced");
         self.resources.insert(prefix, (resource, None));
         Ok(())
