@@ -219,6 +219,39 @@ async fn a_server_keeps_its_state_in_etcd_and_survives_the_loss_of_any_member() 
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_used_server_begins_no_empty_cluster_in_etcd() -> Result<()> {
+    let mut members = Members::start(1).await?;
+    let mut server = Server::start_with(0, vec![format!("--etcd-servers={}", members.client_urls().join(","))]).await?;
+    server.restart_after(|_| {
+        members.kill(0)?;
+        std::fs::remove_dir_all(members.data_dir(0))?;
+        members.restart(0)
+    })?;
+    let error = server.until_ready().await.err().context("the server has begun an empty cluster")?;
+    ensure!(format!("{error:#}").contains("but a server has run here"), "{error:#}");
+    let marker = pb::RangeRequest { key: "/raftsman/cluster".into(), ..Default::default() };
+    ensure!(members.client()?.range(marker).await?.kvs.is_empty(), "etcd was marked");
+
+    std::fs::remove_file(server.data_dir().join("admin.kubeconfig"))?;
+    server.crash()?;
+    server.until_ready().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_begins_no_empty_cluster_beside_the_data_of_etcd_or_of_a_server() -> Result<()> {
+    let mut members = Members::start(1).await?;
+    for (folder, advice) in [("member/snap", "raftsman restore"), ("store/wal", "raftsman server")] {
+        members.kill(0)?;
+        std::fs::remove_dir_all(members.data_dir(0))?;
+        std::fs::create_dir_all(members.data_dir(0).join(folder))?;
+        members.restart(0)?;
+        let log = members.until_ended(0).await?;
+        ensure!(log.contains(advice) && !members.data_dir(0).join("identity.json").exists(), "{log}");
+    }
+    Ok(())
+}
+
 /// The steps are those of "With the programs of Kubernetes" in `deploy/MACHINES.md`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_with_its_state_in_etcd_continues_with_new_keys_if_all_are_lost() -> Result<()> {

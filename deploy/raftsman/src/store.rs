@@ -166,6 +166,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         crate::restore::finish(&data_dir)?;
         store::backup::finish_reset(&data_dir)?;
         check_discovery(&ignored, &config)?;
+        check_foreign_data(&config)?;
         if force_new_cluster {
             reset(&config).await?;
         }
@@ -197,6 +198,20 @@ fn check_discovery(ignored: &[String], config: &store::Config) -> Result<()> {
         let has_data = store::member::is_in_use(config)?;
         ensure!(has_data, "--{flag} is not supported for a new member: replace it with --initial-cluster");
     }
+    Ok(())
+}
+
+/// Fails if the member would begin an empty cluster beside data that it does not read.
+fn check_foreign_data(config: &store::Config) -> Result<()> {
+    if config.joins_existing_cluster || store::member::is_in_use(config)? {
+        return Ok(());
+    }
+    let (dir, has) = (config.data_dir.display(), |name| config.data_dir.join(name).exists());
+    ensure!(
+        !has("member/snap") && !has("member/wal"),
+        "{dir} has the files of etcd, which have another format: pass a snapshot to `raftsman restore` with another data directory"
+    );
+    ensure!(!has("store/wal"), "{dir} is the data directory of a server: start it with `raftsman server`");
     Ok(())
 }
 

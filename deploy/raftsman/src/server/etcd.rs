@@ -3,6 +3,7 @@
 mod failover;
 
 use super::certificates::{Certificates, Running};
+use super::lost_store::check_lost_etcd;
 use super::{Keys, Stages, run_clients, save_first_settings, start_api, status};
 use crate::config::{Config, EtcdSettings};
 use crate::files;
@@ -11,6 +12,7 @@ use crate::pki::Pki;
 use anyhow::{Context, Result, ensure};
 use daemon::{OnError, TaskKind};
 use failover::Failover;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use store_client::Store;
@@ -47,7 +49,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
             _ = token.run_until_cancelled(compact(&*maintained)) => Ok(()),
         }
     });
-    let is_new = claim(&*store, &pki).await.context("cannot use the etcd cluster")?;
+    let is_new = claim(&*store, &pki, data_dir).await.context("cannot use the etcd cluster")?;
     // Only the first server may generate a key for Secrets: an existing cluster can have any number of servers.
     let keys = Keys::open(config, &pki, || if is_new { 1 } else { usize::MAX }, &*store).await?;
     let api = start_api(config, &pki, &certificates, keys, store, stages).await?;
@@ -60,7 +62,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
 }
 
 /// Marks an empty etcd cluster as that of these keys. Returns false if it was so already.
-async fn claim(store: &dyn Store, pki: &Pki) -> Result<bool> {
+async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
     let own = hex(&hash(pki.service_account_key()?.as_bytes()));
     let is_missing = |key: &'static str| pb::Compare {
         key: key.into(),
@@ -72,6 +74,9 @@ async fn claim(store: &dyn Store, pki: &Pki) -> Result<bool> {
     let compare = vec![is_missing(CLUSTER_KEY), is_missing(NAMESPACE_KEY)];
     // A full etcd rejects a transaction with a put even if its comparisons fail.
     let is_unmarked = store.range(cluster_key()).await?.kvs.is_empty();
+    if is_unmarked {
+        check_lost_etcd(data_dir)?;
+    }
     let is_new = is_unmarked && store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
     let stored = store.range(cluster_key()).await?.kvs.pop();
     let stored = stored.context("it has the objects of a kube-apiserver, which are stored in another format")?;
@@ -107,8 +112,8 @@ mod tests {
     async fn a_server_recognizes_its_etcd_cluster_when_that_is_full() {
         let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
         let pki = Pki::create(&folder.path().join("pki")).unwrap();
-        assert!(claim(&store, &pki).await.unwrap());
+        assert!(claim(&store, &pki, folder.path()).await.unwrap());
         store.set_full(true);
-        assert!(!claim(&store, &pki).await.unwrap());
+        assert!(!claim(&store, &pki, folder.path()).await.unwrap());
     }
 }

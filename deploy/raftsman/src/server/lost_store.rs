@@ -6,14 +6,14 @@ use anyhow::{Result, anyhow, ensure};
 use std::path::{Path, PathBuf};
 
 /// Paths that show that a server has run here. Step 2 of `deploy/RESTORE.md` leaves only the folders.
-fn traces(data_dir: &Path) -> Vec<PathBuf> {
+fn traces(data_dir: &Path) -> Vec<String> {
     // The first start writes this file last.
     let file = Some(kubeconfig::path(data_dir)).filter(|file| file.exists());
     let has_entries = |folder: &PathBuf| {
         folder.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found"))
     };
     let folders = ["node/pods", "backups"].map(|name| data_dir.join(name));
-    file.into_iter().chain(folders.into_iter().filter(has_entries)).collect()
+    file.into_iter().chain(folders.into_iter().filter(has_entries)).map(|path| path.display().to_string()).collect()
 }
 
 fn has_store(config: &Config) -> bool {
@@ -32,12 +32,24 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
          or see `raftsman import --help`",
         config.data_dir.display()
     );
-    let traces: Vec<String> = traces(&config.data_dir).iter().map(|path| path.display().to_string()).collect();
+    let traces = traces(&config.data_dir);
     ensure!(
         traces.is_empty(),
         "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
          server, or use `raftsman restore`; to start an empty cluster, run `raftsman stop-containers` and move these away: {}",
         config.data_dir.join("store").display(),
+        traces.join(" ")
+    );
+    Ok(())
+}
+
+/// Rejects a used data directory, after etcd was found without a cluster.
+pub(super) fn check_lost_etcd(data_dir: &Path) -> Result<()> {
+    let traces = traces(data_dir);
+    ensure!(
+        traces.is_empty(),
+        "it has no cluster of Raftsman, but a server has run here: check --etcd-servers, or restore etcd; to start an empty cluster, \
+         run `raftsman stop-containers` and move these away: {}",
         traces.join(" ")
     );
     Ok(())
