@@ -176,6 +176,8 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
         let api = start_api(config, &pki, &certificates, keys, member.client(), stages).await?;
         if let Some(content) = fixed_keys {
             backup_source.set_fixed_keys(content);
+        } else if let Some(file) = &config.encryption.file {
+            backup_source.set_reloaded_key_file(file.clone());
         }
         anyhow::Ok(api)
     });

@@ -22,6 +22,11 @@ const FILES_MAX: usize = 10_000;
 
 /// Reads a server's keys, certificates and settings, and the files that these name. A store alone has none.
 pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
+    collect_with_key_file(data_dir, None)
+}
+
+/// As [`collect`]. `key_file` takes the place of `encryption-provider-config` in the settings.
+fn collect_with_key_file(data_dir: &Path, key_file: Option<&Path>) -> Result<Vec<AttachedFile>> {
     let mut names = Vec::new();
     if data_dir.join(SETTINGS_FILE).is_file() {
         names.push(SETTINGS_FILE.to_owned());
@@ -44,7 +49,8 @@ pub(crate) fn collect(data_dir: &Path) -> Result<Vec<AttachedFile>> {
     }
     let encryption = format!("{PKI}/{ENCRYPTION_FILE}");
     let settings = read_settings(data_dir)?;
-    let elsewhere = settings.get("encryption-provider-config").and_then(toml::Value::as_str).map(Path::new);
+    let elsewhere =
+        key_file.or(settings.get("encryption-provider-config").and_then(toml::Value::as_str).map(Path::new));
     names.retain(|name| *name != encryption || elsewhere.is_none());
     let mut files = names.into_iter().map(|name| read(&data_dir.join(&name), name)).collect::<Result<Vec<_>>>()?;
     if let Some(path) = elsewhere {
@@ -94,21 +100,28 @@ pub(crate) struct Source {
     pub(super) data_dir: PathBuf,
     /// The encryption keys in use, if the server reads their file only at its start.
     fixed_keys: Arc<OnceLock<String>>,
+    /// The file of `--encryption-provider-config`, if the server reloads it. The settings that name it can get lost.
+    reloaded_key_file: Arc<OnceLock<PathBuf>>,
 }
 
 impl Source {
     pub(crate) fn new(data_dir: &Path) -> Self {
-        Self { data_dir: data_dir.to_owned(), fixed_keys: Arc::default() }
+        Self { data_dir: data_dir.to_owned(), fixed_keys: Arc::default(), reloaded_key_file: Arc::default() }
     }
 
     pub(crate) fn set_fixed_keys(&self, content: String) {
         self.fixed_keys.get_or_init(|| content);
     }
 
+    pub(crate) fn set_reloaded_key_file(&self, path: PathBuf) {
+        self.reloaded_key_file.get_or_init(|| path);
+    }
+
     /// Runs [`collect`] on a thread for blocking work: it waits for a file lock, and can read from another file system.
     pub(super) async fn collect(&self) -> Result<Vec<AttachedFile>> {
-        let data_dir = self.data_dir.clone();
-        let mut files = tokio::task::spawn_blocking(move || collect(&data_dir)).await??;
+        let (data_dir, key_file) = (self.data_dir.clone(), self.reloaded_key_file.get().cloned());
+        let mut files =
+            tokio::task::spawn_blocking(move || collect_with_key_file(&data_dir, key_file.as_deref())).await??;
         let Some(keys) = self.fixed_keys.get() else { return Ok(files) };
         let used = AttachedFile { name: format!("{PKI}/{ENCRYPTION_FILE}"), content: keys.clone().into_bytes() };
         if !files.contains(&used) {

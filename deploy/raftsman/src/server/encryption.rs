@@ -491,4 +491,19 @@ mod tests {
         let keys = saved.unwrap().files().unwrap().into_iter().find(|file| file.name == "pki/encryption.yaml");
         assert_eq!(String::from_utf8(keys.unwrap().content).unwrap(), used);
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_has_the_reloaded_keys_after_the_settings_were_lost() {
+        let (folder, stages, used) = (tempfile::tempdir().unwrap(), Stages::default(), generate());
+        let [file, backup] = ["keys.yaml", "backup"].map(|name| folder.path().join(name));
+        files::write_private(&file, used.as_bytes()).unwrap();
+        let mut config = config(&folder.path().join("data"));
+        (config.encryption.file, config.encryption.is_reloaded) = (Some(file), true);
+        let ControlPlane { member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        std::fs::remove_file(config.data_dir.join(crate::backup::SETTINGS_FILE)).unwrap();
+        let saved = tokio::task::spawn_blocking(move || crate::backup::save(&config.data_dir, &backup)).await.unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        let keys = saved.unwrap().files().unwrap().into_iter().find(|file| file.name == "pki/encryption.yaml");
+        assert_eq!(keys.map(|keys| keys.content), Some(used.into_bytes()));
+    }
 }
