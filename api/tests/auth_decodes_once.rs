@@ -8,6 +8,7 @@ use api::auth::tokens::{Bound, Objects, Presence, SecretToken};
 use api::registry::Kinds;
 use api_machinery::codec::decodes;
 use api_storage::{ContinueKey, NewObject, Storage};
+use futures::future::try_join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -33,6 +34,18 @@ async fn expect_decoded_once(check: impl AsyncFn()) {
     let before = decodes();
     check().await;
     assert_eq!(decodes(), before);
+}
+
+/// Runs a future, and also returns the largest number of objects that it decoded without yielding.
+async fn most_decodes_per_poll<T>(future: impl Future<Output = T>) -> (T, u64) {
+    let (mut future, mut most) = (Box::pin(future), 0);
+    let output = std::future::poll_fn(|task| {
+        let before = decodes();
+        let outcome = future.as_mut().poll(task);
+        most = most.max(decodes() - before);
+        outcome
+    });
+    (output.await, most)
 }
 
 async fn tokens(kinds: &Kinds, store: &MemoryStore) {
@@ -61,6 +74,29 @@ async fn tokens(kinds: &Kinds, store: &MemoryStore) {
     let before = decodes();
     assert_eq!(objects.token_used("a", "token", today).await, Ok(()));
     assert_eq!(decodes(), before, "the failed write was repeated");
+}
+
+/// Other tasks run between the checks of tokens that depend on different large objects.
+async fn large_objects_of_tokens(kinds: &Kinds) {
+    let objects = LiveObjects::new(kinds).expect("stored");
+    let names = ["b", "c", "d", "e"];
+    for name in names {
+        let secret = json!({"type": "kubernetes.io/service-account-token", "data": {"token": "YWJj"}});
+        create(kinds, ("", "secrets"), name, secret).await;
+        create(kinds, ("", "serviceaccounts"), name, json!({"secrets": [{"name": "s"}]})).await;
+        create(kinds, ("", "pods"), name, json!({"metadata": {"deletionTimestamp": "2200-01-01T00:00:00Z"}})).await;
+    }
+    for resource in ["secrets", "serviceaccounts", "pods"] {
+        kinds.stored("", resource).expect("a kind").store().expect("a store").catch_up().await.expect("cached");
+    }
+    let today = jiff::civil::date(2026, 1, 1);
+    let most = [
+        most_decodes_per_poll(try_join_all(names.map(|name| objects.token_in("a", name)))).await.1,
+        most_decodes_per_poll(try_join_all(names.map(|name| objects.lists_secret("a", name, name, "s")))).await.1,
+        most_decodes_per_poll(try_join_all(names.map(|name| objects.presence(Bound::Pod, "a", name, name)))).await.1,
+        most_decodes_per_poll(try_join_all(names.map(|name| objects.token_used("a", name, today)))).await.1,
+    ];
+    assert_eq!(most, [1; 4]);
 }
 
 async fn volumes(kinds: &Kinds, storage: &Storage) {
@@ -118,17 +154,35 @@ async fn large_pods(kinds: &Kinds, storage: &Storage) {
     let last = Attributes::on_object(&node, "get", "", "pods", "busy-9").in_namespace("a");
     let start = decodes();
     let ask = async || {
-        let mut decision = Box::pin(authorizer.decide(&last));
-        let decision = std::future::poll_fn(|task| {
-            let before = decodes();
-            let outcome = decision.as_mut().poll(task);
-            assert!(decodes() - before <= 1, "several large pods were decoded without yielding");
-            outcome
-        });
-        decision.await.allowed
+        let (decision, most) = most_decodes_per_poll(authorizer.decide(&last)).await;
+        assert!(most <= 1, "several large pods were decoded without yielding");
+        decision.allowed
     };
     assert_eq!(tokio::join!(ask(), ask()), (true, true));
     assert_eq!(decodes() - start, 10);
+}
+
+/// Other tasks run after each large claim that is decoded to find the Secrets of volumes.
+async fn large_claims(kinds: &Kinds, storage: &Storage) {
+    let authorizer = Authorizer::default().with_nodes(NodeAuthorizer::new(storage, Vec::new()));
+    let names: Vec<String> = (0..10).map(|n| format!("claim-{n}")).collect();
+    for name in &names {
+        let volume = if name == "claim-9" { name } else { "" };
+        create(kinds, ("", "persistentvolumeclaims"), name, json!({"spec": {"volumeName": volume}})).await;
+        let secret = json!({"namespace": "a", "name": name});
+        let spec = json!({"claimRef": secret, "csi": {"nodeStageSecretRef": secret}});
+        create(kinds, ("", "persistentvolumes"), name, json!({"spec": spec})).await;
+    }
+    let volumes = Value::from_iter(names.iter().map(|name| json!({"persistentVolumeClaim": {"claimName": name}})));
+    create(kinds, ("", "pods"), "claims", json!({"spec": {"nodeName": "claims", "volumes": volumes}})).await;
+    let node = UserInfo::new("system:node:claims", ["system:nodes"]);
+    // Decodes the pod and the volume.
+    assert!(authorizer.decide(&Attributes::on_object(&node, "get", "", "persistentvolumes", "claim-9")).await.allowed);
+    for (name, want) in [("claim-9", true), ("claim-8", false)] {
+        let attributes = Attributes::on_object(&node, "get", "", "secrets", name).in_namespace("a");
+        let (decision, most) = most_decodes_per_poll(authorizer.decide(&attributes)).await;
+        assert_eq!((decision.allowed, most), (want, u64::from(want)), "{name}");
+    }
 }
 
 #[tokio::test]
@@ -140,4 +194,6 @@ async fn tokens_and_nodes_are_checked_without_decoding_an_object_again() {
     volumes(&kinds, &storage).await;
     new_pod(&kinds, &storage).await;
     large_pods(&kinds, &storage).await;
+    large_objects_of_tokens(&kinds).await;
+    large_claims(&kinds, &storage).await;
 }

@@ -23,6 +23,7 @@ use serde_json::Value;
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// Number of deleted objects, and of attempts to record a use, that are remembered. Above this the set is cleared.
 const REMEMBERED_MAX: usize = 16 * 1024;
@@ -56,6 +57,23 @@ pub struct LiveObjects {
     /// Reads and updates of the Secrets that contain tokens. These tokens lack the uid of their Secret, so a revoked one is looked up at
     /// each use, which must not delay other tokens.
     legacy_reads: FairSemaphore,
+    /// Turns for decoding large objects; see [`take_turn`].
+    decode_turns: FairSemaphore,
+    /// Turns for recording a use in large Secrets. They are separate, because an update keeps its turn while it waits for the store.
+    update_turns: FairSemaphore,
+}
+
+/// An object from the cache or from the store.
+struct Found {
+    object: Arc<Stored>,
+    /// The permit of the read. Limits the copies of objects that wait for a turn.
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Found {
+    fn cached(object: Arc<Stored>) -> Self {
+        Self { object, _permit: None }
+    }
 }
 
 impl std::fmt::Debug for LiveObjects {
@@ -84,6 +102,8 @@ impl LiveObjects {
             attempted: Mutex::default(),
             reads: FairSemaphore::new(READS_MAX),
             legacy_reads: FairSemaphore::new(READS_MAX),
+            decode_turns: FairSemaphore::new(1),
+            update_turns: FairSemaphore::new(1),
         })
     }
 
@@ -94,7 +114,7 @@ impl LiveObjects {
         namespace: &str,
         name: &str,
         uid: &str,
-    ) -> Result<Option<(Presence, Arc<Stored>)>, String> {
+    ) -> Result<Option<(Presence, Found)>, String> {
         let (store, namespace) = match what {
             Bound::ServiceAccount => (&self.accounts, Some(namespace)),
             Bound::Pod => (&self.pods, Some(namespace)),
@@ -108,16 +128,45 @@ impl LiveObjects {
         if matches!(what, Bound::ServiceAccount | Bound::Pod) {
             store.ensure_cache();
         }
-        let object = match store.cached_object(namespace, name) {
-            Some(object) if object.uid() == uid => Some(object),
-            _ => read(&self.reads, store, namespace, name).await?.filter(|object| object.uid() == uid),
+        let found = match store.cached_object(namespace, name) {
+            Some(object) if object.uid() == uid => Some(Found::cached(object)),
+            _ => read(&self.reads, store, namespace, name).await?.filter(|found| found.object.uid() == uid),
         };
-        let found = object.map(|object| (presence(&object), object)).filter(|(state, _)| *state != Presence::Missing);
+        if let Some(found) = found.as_ref().filter(|found| found.object.is_deleting()) {
+            self.wait_to_extract(&found.object, DELETED_AT).await;
+        }
+        let found = found.map(|found| (presence(&found.object), found));
+        let found = found.filter(|(state, _)| *state != Presence::Missing);
         if found.is_none() {
             remember(&self.gone, uid.into());
         }
         Ok(found)
     }
+
+    /// The token in a Secret; `None` if the Secret is being deleted or has none.
+    async fn token_of(&self, found: Option<Found>) -> Option<SecretToken> {
+        let found = found.filter(|found| !found.object.is_deleting())?;
+        self.wait_to_extract(&found.object, TOKEN).await;
+        extract_token(&found.object)
+    }
+
+    /// Waits for a turn if the object must be decoded for its [`Extract`] with this key.
+    async fn wait_to_extract(&self, object: &Stored, key: EncodingKey) {
+        if object.encoding(key).is_none() {
+            take_turn(&self.decode_turns, object).await;
+        }
+    }
+}
+
+/// Lets the work on large objects continue one by one, and other tasks run in between. Namespaces take turns. Returns `None` at once
+/// for a small object.
+async fn take_turn(turns: &FairSemaphore, object: &Stored) -> Option<OwnedSemaphorePermit> {
+    if object.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX {
+        return None;
+    }
+    let turn = turns.acquire_for(object.namespace().unwrap_or_default()).await.ok();
+    tokio::task::yield_now().await;
+    turn
 }
 
 /// Reads an object from the store; `None` if it does not exist.
@@ -126,10 +175,10 @@ async fn read(
     store: &ResourceStore,
     namespace: Option<&str>,
     name: &str,
-) -> Result<Option<Arc<Stored>>, String> {
-    let _permit = permits.acquire_for(namespace.unwrap_or_default()).await.map_err(|error| error.to_string())?;
+) -> Result<Option<Found>, String> {
+    let permit = permits.acquire_for(namespace.unwrap_or_default()).await.map_err(|error| error.to_string())?;
     match get(store, namespace, name).await {
-        Ok(object) => Ok(Some(object)),
+        Ok(object) => Ok(Some(Found { object, _permit: Some(permit) })),
         Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
         Err(error) => Err(error.to_string()),
     }
@@ -152,11 +201,7 @@ fn is_use_recorded(secret: &Stored, today: Date) -> bool {
     last_used.is_some_and(|day| day == today || Some(day) == today.tomorrow().ok())
 }
 
-/// The token in a Secret; `None` if the Secret is being deleted or has none.
-fn token_of(secret: &Stored) -> Option<SecretToken> {
-    if secret.is_deleting() {
-        return None;
-    }
+fn extract_token(secret: &Stored) -> Option<SecretToken> {
     // Base64 is less than twice as long as the token.
     let encoded = Extract::of(secret, TOKEN, 2 * TOKEN_BYTES_MAX, |secret| {
         let is_for_account = secret["type"] == "kubernetes.io/service-account-token";
@@ -197,11 +242,11 @@ impl Objects for LiveObjects {
     }
 
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
-        let cached = self.secrets.cached_object(Some(namespace), secret).and_then(|secret| token_of(&secret));
+        let cached = self.token_of(self.secrets.cached_object(Some(namespace), secret).map(Found::cached)).await;
         if matches!(cached, Some(SecretToken::Active(_))) {
             return Ok(cached);
         }
-        Ok(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.and_then(|secret| token_of(&secret)))
+        Ok(self.token_of(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?).await)
     }
 
     async fn lists_secret(
@@ -213,7 +258,8 @@ impl Objects for LiveObjects {
     ) -> Result<Option<bool>, String> {
         let found = self.find(Bound::ServiceAccount, namespace, account, uid).await?;
         let Some((Presence::Present, account)) = found else { return Ok(None) };
-        let names = Extract::of(&account, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
+        self.wait_to_extract(&account.object, SECRETS).await;
+        let names = Extract::of(&account.object, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
             let listed = items_at(account, &["secrets"]).iter().take(LISTED_SECRETS_MAX);
             listed.filter_map(|one| one["name"].as_str()).collect()
         });
@@ -236,7 +282,7 @@ impl Objects for LiveObjects {
 
     async fn token_used(&self, namespace: &str, secret: &str, today: Date) -> Result<(), String> {
         let known = match self.secrets.cached_object(Some(namespace), secret) {
-            None => read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?,
+            None => read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.map(|found| found.object),
             cached => cached,
         };
         // The label may not fit into a large Secret, and each attempt decodes it. So there is one attempt per version and day.
@@ -244,9 +290,11 @@ impl Objects for LiveObjects {
             known.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
                 && !remember(&self.attempted, (known.resource_version(), today))
         };
-        if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
-            return Ok(());
-        }
+        let _turn = match known {
+            Some(known) if is_use_recorded(&known, today) || is_repeated(&known) => return Ok(()),
+            Some(known) => take_turn(&self.update_turns, &known).await,
+            None => None,
+        };
         let _permit = self.legacy_reads.acquire_for(namespace).await.map_err(|error| error.to_string())?;
         let preconditions = Preconditions::default();
         let update =

@@ -15,7 +15,7 @@ use pods::{Collect, Kind, Pods};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::time::Duration;
-use volumes::Volumes;
+use volumes::{Budget, Volumes};
 
 pub(crate) use pods::MIRROR_ANNOTATION;
 
@@ -69,17 +69,30 @@ impl NodeAuthorizer {
         !matches!(attributes.resource, "leases" | "nodes") && self.pods.count(node) > BRIEF_PODS_MAX
     }
 
-    /// Decodes the node's new pods in the cache, and if necessary its changed ones. Returns true if the request is then allowed.
+    /// Decodes the node's new pods in the cache, and if necessary its changed ones and their claims. Returns true if the request is then allowed.
     pub(super) async fn find_relation(&self, node: &str, attributes: &Attributes<'_>) -> bool {
         self.pods.collect(node, Collect::New).await;
         // Read before the lookup, which would otherwise miss a pod that a concurrent request decodes between the two.
         let is_complete = self.pods.are_collected(node);
-        let is_allowed = self.authorize(node, attributes).is_ok();
-        if is_allowed || is_complete {
-            return is_allowed;
+        if self.authorize(node, attributes).is_ok() {
+            return true;
         }
-        self.pods.collect(node, Collect::NewAndChanged).await;
-        self.authorize(node, attributes).is_ok()
+        if !is_complete {
+            self.pods.collect(node, Collect::NewAndChanged).await;
+        }
+        let is_secret = (attributes.group, attributes.resource) == ("", "secrets");
+        if is_secret {
+            let mut budget = Budget::default();
+            self.volumes_need_secret(node, attributes, &mut budget);
+            self.volumes.decode_skipped(budget).await;
+        }
+        (!is_complete || is_secret) && self.authorize(node, attributes).is_ok()
+    }
+
+    /// True if the volume of one of the node's claims needs the requested Secret.
+    fn volumes_need_secret(&self, node: &str, attributes: &Attributes<'_>, budget: &mut Budget) -> bool {
+        let secret = (attributes.namespace, attributes.name);
+        self.pods.with_claims(node, |claims| self.volumes.need_secret(secret, claims, budget)) == Some(true)
     }
 
     /// Waits until the caches that decide about the request are as new as this call. Fails after [`CATCH_UP_SECONDS_MAX`].
@@ -173,12 +186,14 @@ impl NodeAuthorizer {
             return deny("No Object name found");
         }
         let (namespace, name) = (attributes.namespace, attributes.name);
-        let by_volume = |node| match kind {
-            Kind::PersistentVolume => self.pods.with_claims(node, |claims| self.volumes.is_bound(name, claims)),
-            Kind::Secret => self.pods.with_claims(node, |claims| self.volumes.need_secret((namespace, name), claims)),
-            _ => None,
+        let by_volume = || match kind {
+            Kind::PersistentVolume => {
+                self.pods.with_claims(node, |claims| self.volumes.is_bound(name, claims)) == Some(true)
+            }
+            Kind::Secret => self.volumes_need_secret(node, attributes, &mut Budget::default()),
+            _ => false,
         };
-        if self.pods.refer_to(node, kind, namespace, name) || by_volume(node) == Some(true) {
+        if self.pods.refer_to(node, kind, namespace, name) || by_volume() {
             return Ok(());
         }
         Err(Denial { reason: unrelated(node).into(), is_unrelated: true })

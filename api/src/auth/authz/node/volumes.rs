@@ -3,13 +3,14 @@
 use super::pods::Claims;
 use crate::auth::extract::Extract;
 use crate::auth::tokens::TOKEN_BYTES_MAX;
+use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use crate::resources::core::persistent_volume::mount_secrets;
 use crate::resources::core::pod::references::{Referenced, references};
 use api_machinery::meta;
 use api_machinery::value::{items_at, str_at, str_or_empty};
-use api_storage::{EncodingKey, Resource, ResourceStore, Storage, StorageError, Stored};
+use api_storage::{EncodingKey, FairSemaphore, Resource, ResourceStore, Storage, StorageError, Stored};
 use serde_json::Value;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// No object has a longer name. References to objects are not always validated.
 const NAME_BYTES_MAX: usize = 253;
@@ -27,6 +28,28 @@ pub(super) struct Volumes {
     claims: ResourceStore,
     attachments: ResourceStore,
     drivers: ResourceStore,
+    /// Namespaces take turns to decode their claims.
+    turns: FairSemaphore,
+}
+
+/// Lets a lookup decode claims of at most [`BRIEF_OBJECT_BYTES_MAX`] in total. It treats the other new ones as unbound.
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    decoded_bytes: usize,
+    skipped: Vec<Weak<Stored>>,
+}
+
+impl Budget {
+    /// True if the lookup may read the claim. Otherwise records it for [`Volumes::decode_skipped`].
+    fn allows(&mut self, claim: &Arc<Stored>) -> bool {
+        let bytes = if claim.encoding(VOLUME_NAME).is_some() { 0 } else { claim.json_bytes_max() };
+        if self.decoded_bytes + bytes > BRIEF_OBJECT_BYTES_MAX {
+            self.skipped.push(Arc::downgrade(claim));
+            return false;
+        }
+        self.decoded_bytes += bytes;
+        true
+    }
 }
 
 /// Namespace and name of an object.
@@ -47,6 +70,7 @@ impl Volumes {
                 false,
             )),
             drivers: storage.resource(Resource::new("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false)),
+            turns: FairSemaphore::new(1),
         }
     }
 
@@ -68,23 +92,43 @@ impl Volumes {
     }
 
     /// True if a kubelet needs the secret to mount the volume of one of these claims.
-    pub(super) fn need_secret(&self, secret: Place<'_>, claims: Claims<'_>) -> bool {
+    pub(super) fn need_secret(&self, secret: Place<'_>, claims: Claims<'_>, budget: &mut Budget) -> bool {
+        let mut volume_of = |(namespace, name): Place<'_>| {
+            let claim = self.claims.cached_object(Some(namespace), name).filter(|claim| budget.allows(claim))?;
+            self.volume_of(&claim)
+        };
+        // The pods of a tenant can name far more claims than the cluster has volumes.
+        let volumes: Vec<Arc<Stored>> = if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
+            self.volumes.cached_in("").into_iter().flatten().collect()
+        } else {
+            claims.places().filter_map(&mut volume_of).collect()
+        };
         let with_secret = |volume: Arc<Stored>| {
             let mount = Mount::of(&volume);
             let has_secret = mount.places().skip(1).any(|own| own == secret);
-            let is_needed =
-                has_secret && self.volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name());
+            let is_needed = has_secret && volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name());
             is_needed.then_some(mount)
         };
-        // The pods of a tenant can name far more claims than the cluster has volumes.
-        let mounts: Vec<Mount> = if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
-            self.volumes.cached_in("").into_iter().flatten().filter_map(with_secret).collect()
-        } else {
-            claims.places().filter_map(|claim| self.volume_of(claim)).filter_map(with_secret).collect()
-        };
+        let mounts: Vec<Mount> = volumes.into_iter().filter_map(with_secret).collect();
         let mut wanted: Vec<Place<'_>> = mounts.iter().map(Mount::claim).collect();
         wanted.sort_unstable();
         claims.contains_any(&wanted)
+    }
+
+    /// Decodes the claims that a lookup has skipped, so that the next one finds their volumes.
+    pub(super) async fn decode_skipped(&self, budget: Budget) {
+        for claim in budget.skipped.iter().filter_map(Weak::upgrade) {
+            self.decode_in_turn(&claim).await;
+        }
+    }
+
+    /// Decodes a new version of a claim, after other tasks have run.
+    async fn decode_in_turn(&self, claim: &Stored) {
+        if claim.encoding(VOLUME_NAME).is_none() {
+            let _turn = self.turns.acquire_for(claim.namespace().unwrap_or_default()).await;
+            tokio::task::yield_now().await;
+            volume_name(claim);
+        }
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
@@ -99,19 +143,29 @@ impl Volumes {
             });
             audiences.texts().any(|own| own == audience)
         };
-        let volumes = items_at(pod, &["spec", "volumes"]).iter();
-        let claims = references(pod).into_iter().filter(|(kind, _)| *kind == Referenced::PersistentVolumeClaim);
-        let mut claimed = claims.filter_map(|(_, claim)| self.volume_of((meta::namespace(pod), claim.as_str())));
-        let is_requested = volumes.filter_map(|volume| str_at(volume, &["csi", "driver"])).any(requests)
-            || claimed.any(|volume| requests(driver_of(&volume).first()));
-        if is_requested { Ok(true) } else { caught_up.map(|_| false) }
+        let volumes = items_at(pod, &["spec", "volumes"]);
+        if volumes.iter().filter_map(|volume| str_at(volume, &["csi", "driver"])).any(requests) {
+            return Ok(true);
+        }
+        let names = references(pod).into_iter().filter(|(kind, _)| *kind == Referenced::PersistentVolumeClaim);
+        for (_, name) in names {
+            let Some(claim) = self.claims.cached_object(Some(meta::namespace(pod)), name.as_str()) else { continue };
+            self.decode_in_turn(&claim).await;
+            if self.volume_of(&claim).is_some_and(|volume| requests(driver_of(&volume).first())) {
+                return Ok(true);
+            }
+        }
+        caught_up.map(|_| false)
     }
 
     /// The volume that a claim names.
-    fn volume_of(&self, (namespace, name): Place<'_>) -> Option<Arc<Stored>> {
-        let claim = self.claims.cached_object(Some(namespace), name)?;
-        self.volumes.cached_object(None, name_in_spec(&claim, VOLUME_NAME, "volumeName").first())
+    fn volume_of(&self, claim: &Stored) -> Option<Arc<Stored>> {
+        self.volumes.cached_object(None, volume_name(claim).first())
     }
+}
+
+fn volume_name(claim: &Stored) -> Extract {
+    name_in_spec(claim, VOLUME_NAME, "volumeName")
 }
 
 fn name_in_spec(object: &Stored, key: EncodingKey, field: &str) -> Extract {
