@@ -1,8 +1,8 @@
 //! GET of one object, of its status or of its scale.
 
-use super::Call;
 use super::negotiate::{Encoding, View};
 use super::watch::of_watch;
+use super::{Call, protobuf};
 use crate::http::Body;
 use crate::registry::{Object, subresource};
 use ::http::{Response, StatusCode};
@@ -28,7 +28,8 @@ impl Call<'_> {
         let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
         let is_converted = output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty();
-        if is_scale || is_converted || self.form.is_some() {
+        let needs_encoding = output.encoding == Encoding::Protobuf && !protobuf::is_encoded(self.shown, &stored);
+        if is_scale || is_converted || needs_encoding || self.form.is_some() {
             self.registry().wait_to_parse(&self.cx.user, &stored).await;
         }
         if is_scale {

@@ -50,6 +50,11 @@ pub(super) fn object(shown: &Kind, stored: &Stored) -> Result<Bytes, Status> {
     Ok(protobuf::envelope(&shown.api_version, &shown.info.kind, &message).into())
 }
 
+/// True if [`object`] needs no conversion, because an earlier one is kept.
+pub(super) fn is_encoded(shown: &Kind, stored: &Stored) -> bool {
+    stored.encoding(message_key(shown)).is_some()
+}
+
 fn message_key(shown: &Kind) -> EncodingKey {
     if shown.strategy.form().is_some() { form_key(shown, Encoding::Protobuf) } else { MESSAGE }
 }

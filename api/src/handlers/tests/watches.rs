@@ -429,6 +429,9 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
         (Method::GET, "/a", "application/yaml", "", true),
         (Method::GET, "/a", TABLE, "", true),
         (Method::GET, "", TABLE, "", true),
+        (Method::GET, "/a", "application/vnd.kubernetes.protobuf", "", true),
+        // The cached object now has this encoding.
+        (Method::GET, "/a", "application/vnd.kubernetes.protobuf", "", false),
         (Method::PATCH, "/a?dryRun=All", "application/json", "{}", true),
         (Method::DELETE, "/a?dryRun=All", "application/json", "", true),
     ] {
