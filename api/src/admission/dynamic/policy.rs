@@ -193,17 +193,25 @@ impl Binding {
         let params = match (select_kind(&self.matcher, request, object).await, param_kind) {
             (Err(error), _) => Err(error),
             (Ok(None), _) => Ok(Vec::new()),
-            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request).await,
+            (_, Some(kind)) if !self.param_ref.is_null() => self.params(kind, request, object).await,
             _ => Ok(vec![Param { object: None, is_first: true }]),
         };
         params.map_err(|error| error.configuring("binding"))
     }
 
-    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>) -> Result<Vec<Param<'a>>, Error> {
+    async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>, object: &Value) -> Result<Vec<Param<'a>>, Error> {
         let stored_as =
             kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
-        let options = self.list_options(kind, request)?;
-        let found = match stored_as.unwrap_or(kind).store()?.list(options).await {
+        // As in kube-apiserver, a request for a Namespace is in that namespace.
+        let namespace = if request.is_for_namespace() { request.name(object) } else { request.cx.namespace };
+        let (store, options) = (stored_as.unwrap_or(kind).store()?, self.list_options(kind, namespace)?);
+        let mut listed = store.list(options.clone()).await;
+        // The cache may not have a parameter that was just created. kube-apiserver also reads only a named one again.
+        let is_named = !str_or_empty(&self.param_ref, &["name"]).is_empty();
+        if is_named && listed.as_ref().is_ok_and(|page| page.items.is_empty()) {
+            listed = store.list(ListOptions { revision: ListRevision::Consistent, ..options }).await;
+        }
+        let found = match listed {
             Ok(page) => page.items,
             Err(error) if error.is_unavailable() => return Err(Error::Fatal(kind.status(&error, ""))),
             Err(error) => return Err(Error::Ignorable(error.to_string())),
@@ -218,9 +226,9 @@ impl Binding {
     }
 
     /// The options of the list that returns the parameters.
-    fn list_options(&self, kind: &Kind, request: &Request<'_>) -> Result<ListOptions, String> {
+    fn list_options(&self, kind: &Kind, request_namespace: &str) -> Result<ListOptions, String> {
         let [name, namespace] = ["name", "namespace"].map(|field| str_or_empty(&self.param_ref, &[field]));
-        let namespace = match (kind.info.namespaced, namespace, request.cx.namespace) {
+        let namespace = match (kind.info.namespaced, namespace, request_namespace) {
             (false, "", _) => None,
             (false, ..) => {
                 return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
