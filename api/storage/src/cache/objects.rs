@@ -115,6 +115,13 @@ impl Objects {
     }
 }
 
+/// The cache is emptied or filled again. From now on, the objects count as memory of the responses that still have them.
+impl Drop for Objects {
+    fn drop(&mut self) {
+        self.all.values().for_each(|object| object.set_cached(false));
+    }
+}
+
 fn take_out(values: &mut HashMap<Box<str>, Members>, value: &str, key: &[u8], change: u64) {
     if let Some(members) = values.get_mut(value) {
         members.objects.remove(key);

@@ -106,6 +106,15 @@ fn a_view_counts_only_while_no_cached_object_has_it() {
 }
 
 #[test]
+fn an_object_counts_again_after_its_cache_was_emptied() {
+    let (object, mut objects) = (stored(&pod(), 1), crate::cache::objects::Objects::new(&[]));
+    objects.put(Arc::clone(&object));
+    assert_eq!(object.kept_bytes(), 0);
+    drop(objects);
+    assert!(object.kept_bytes() > 0);
+}
+
+#[test]
 fn debug_output_never_shows_the_content() {
     let secret = stored(&json!({"metadata": {"name": "web"}, "data": {"password": "aHVudGVyMg=="}}), 3);
     assert_eq!(format!("{secret:?}"), "Stored(/registry/pods/default/web@3)");
