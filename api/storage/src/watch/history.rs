@@ -71,6 +71,8 @@ pub(crate) struct History {
     turn_bytes: usize,
     /// A response that is not completely matched, and the number of its events that are.
     current: Option<(WatchEvent, usize)>,
+    /// Memory of the last response. Measuring it at each step would take quadratic time.
+    response_bytes: usize,
     /// The task that waits for a turn, if the next step has a costly event. A watch that is not polled would block the queue.
     turn: Option<JoinSet<()>>,
 }
@@ -97,7 +99,8 @@ impl History {
     ) -> store_client::Result<Self> {
         let handle = store.watch(watch_request(range, revision.saturating_add(1), true)).await?;
         let marks = progress.is_trusted_for_new_watch(store).await?;
-        let history = Self { handle, marks, shared_bytes: 0, turn_bytes: 0, current: None, turn: None };
+        let history =
+            Self { handle, marks, shared_bytes: 0, turn_bytes: 0, current: None, response_bytes: 0, turn: None };
         // The progress mark arrives after the history and shows that the watch has caught up.
         history.request_progress();
         Ok(history)
@@ -115,15 +118,20 @@ impl History {
 
     /// This watch's share of the memory of the events that wait for a turn.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.current.as_ref().map_or(0, |(response, _)| share_bytes(response, self.handle.buffered_bytes()))
+        self.share_bytes(self.handle.buffered_bytes())
+    }
+
+    /// The memory of the current response and `further_bytes`, divided among the watches that have this response.
+    fn share_bytes(&self, further_bytes: usize) -> usize {
+        let Some((WatchEvent::Events { events, .. }, _)) = &self.current else { return 0 };
+        (self.response_bytes + further_bytes) / Arc::strong_count(events)
     }
 
     /// Called when the watch yields. Returns the memory of the events that the store has read ahead only for this watch, and its
     /// share of a response that it has begun.
     pub(crate) fn end_turn(&mut self) -> usize {
         self.turn_bytes = 0;
-        let begun_bytes = self.current.as_ref().map_or(0, |(response, _)| share_bytes(response, 0));
-        begun_bytes + self.handle.buffered_bytes().saturating_sub(std::mem::take(&mut self.shared_bytes))
+        self.share_bytes(0) + self.handle.buffered_bytes().saturating_sub(std::mem::take(&mut self.shared_bytes))
     }
 
     /// Appends the next items. `delivered` is the revision up to which the watch has delivered its events.
@@ -137,7 +145,7 @@ impl History {
         let Some((response, start)) = std::task::ready!(self.poll_response(context, source)) else {
             return Poll::Ready(Ok(Step::Broken));
         };
-        let bytes = response.memory_bytes() + self.handle.buffered_bytes();
+        let bytes = self.response_bytes + self.handle.buffered_bytes();
         let step = match response {
             WatchEvent::Created { .. } => Step::Delivered { revision: delivered, bytes: 0, changes: 0 },
             WatchEvent::Progress { revision } => Step::CaughtUp(revision),
@@ -179,7 +187,9 @@ impl History {
     /// The response for the next step and the position in it, after a turn if that step has a costly event.
     fn poll_response(&mut self, context: &mut Context<'_>, source: &Source) -> Poll<Option<(WatchEvent, usize)>> {
         if self.current.is_none() {
-            self.current = std::task::ready!(self.handle.poll_next_unpin(context)).map(|response| (response, 0));
+            let response = std::task::ready!(self.handle.poll_next_unpin(context));
+            self.response_bytes = response.as_ref().map_or(0, WatchEvent::memory_bytes);
+            self.current = response.map(|response| (response, 0));
         }
         if self.turn.is_none()
             && self.current.as_ref().is_some_and(|(response, start)| is_costly(response, *start, source))
@@ -203,12 +213,6 @@ fn wait_for_turn(source: &Source) -> JoinSet<()> {
         tokio::task::yield_now().await;
     });
     task
-}
-
-/// The memory of a response and `further_bytes`, divided among the watches that have this response.
-fn share_bytes(response: &WatchEvent, further_bytes: usize) -> usize {
-    let WatchEvent::Events { events, .. } = response else { return 0 };
-    (response.memory_bytes() + further_bytes) / Arc::strong_count(events)
 }
 
 /// The events that one step matches.
