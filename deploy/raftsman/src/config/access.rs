@@ -85,6 +85,8 @@ fn oidc(settings: &Settings) -> Result<Option<Value>> {
         .map(std::fs::read_to_string)
         .transpose()
         .context("failed to read --oidc-ca-file")?;
+    // An empty text would select the CAs of the machine.
+    ensure!(ca.as_deref() != Some(""), "--oidc-ca-file is empty");
     let claim = settings.oidc_username_claim.as_deref().unwrap_or("sub");
     // As in kube-apiserver, names other than e-mail addresses get the issuer as their prefix, and `-` means no prefix.
     let prefix = match settings.oidc_username_prefix.as_deref().unwrap_or_default() {
@@ -101,4 +103,22 @@ fn oidc(settings: &Settings) -> Result<Option<Value>> {
             json!({"claim": claim, "prefix": settings.oidc_groups_prefix.as_deref().unwrap_or_default()});
     }
     Ok(Some(config))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_oidc_ca_file_does_not_select_the_cas_of_the_machine() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let settings = Settings {
+            oidc_issuer_url: Some("https://issuer.example".into()),
+            oidc_client_id: Some("cluster".into()),
+            oidc_ca_file: Some(file.path().into()),
+            ..Settings::default()
+        };
+        assert_eq!(oidc(&settings).unwrap_err().to_string(), "--oidc-ca-file is empty");
+        assert!(oidc(&Settings { oidc_ca_file: None, ..settings }).unwrap().is_some());
+    }
 }
