@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use api_storage::EncryptionConfig;
 use clap::Args;
 use keys::Keys;
+use objects::Converted;
 use std::path::{Path, PathBuf};
 use store::backup::{Archive, Contents, Origin, Restored};
 
@@ -50,7 +51,8 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
     ensure!(archive.manifest().is_none(), "{} is a backup of Raftsman: use `raftsman restore`", snapshot.display());
     let mut contents = archive.contents()?;
     contents.pairs.retain(|pair| !skip_key.iter().any(|key| pair.key == key.as_bytes()));
-    let (contents, cluster) = objects::convert(contents, encryption.as_ref(), &skip)?;
+    let Converted { contents, cluster, warnings: object_warnings } =
+        objects::convert(contents, encryption.as_ref(), &skip)?;
     cluster.check_ca(&keys.ca.certificate)?;
     let (settings, warnings) = cluster.settings(given, &keys.names)?;
     // The server finds the copy of that file among its keys.
@@ -66,7 +68,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
     let restored = create_store(contents, &config.name, staging.path())?;
     staging.commit().context("the imported data cannot be moved to its place")?;
 
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    object_warnings.iter().chain(&warnings).for_each(|warning| eprintln!("warning: {warning}"));
     let dir = data_dir.display();
     println!("imported {} objects of revision {} to {dir}", restored.keys, archive.revision());
     println!("address   {}", std::net::SocketAddr::new(config.advertise_address, config.secure_port));

@@ -461,6 +461,17 @@ fn objects_beyond_the_limits_of_the_api_are_reported() {
 }
 
 #[test]
+fn reported_keys_are_safe_for_terminals_and_shells() {
+    let mut old = Old::small();
+    old.put("events", "v1", "Event", "default/a\x1b\n'$(id)", json!({"message": "\u{1}".repeat(300_000)}));
+    old.set("/other/`id`", Vec::new());
+    let message = old.failure(WITH_KEYS);
+    for key in [r"  $'/registry/events/default/a\x1b\x0a\x27\x24\x28id\x29': ", r"  $'/other/\x60id\x60': "] {
+        assert!(message.contains(key), "{key} is not in {message:?}");
+    }
+}
+
+#[test]
 fn input_that_does_not_fit_together_is_rejected() {
     let other_key = KeyPair::generate().unwrap();
     for (file, content, expected) in [

@@ -32,12 +32,20 @@ struct Converter<'a> {
     with_webhook: HashSet<String>,
     encryption: Option<&'a EncryptionConfig>,
     cluster: Cluster,
+    warnings: Vec<String>,
+}
+
+/// Result of [`convert`].
+pub(super) struct Converted {
+    pub(super) contents: Contents,
+    pub(super) cluster: Cluster,
+    pub(super) warnings: Vec<String>,
 }
 
 /// Keys that cannot be converted, by their first two segments and the reason: the first key, and the number of keys.
 type Problems = BTreeMap<(String, String), (String, usize)>;
 
-/// The reason why the API would reject an object. Each such key is reported, because the others of its resource are not affected.
+/// The reason why the API would reject an object. Each such key is listed, so that it can be passed to `--skip-key`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct BeyondLimit(String);
@@ -47,7 +55,7 @@ pub(super) fn convert(
     mut contents: Contents,
     encryption: Option<&EncryptionConfig>,
     skipped: &[String],
-) -> Result<(Contents, Cluster)> {
+) -> Result<Converted> {
     let mut pairs = std::mem::take(&mut contents.pairs);
     ensure!(
         pairs.iter().any(|pair| pair.key == SYSTEM_NAMESPACE),
@@ -63,17 +71,17 @@ pub(super) fn convert(
         match converter.convert(&pair) {
             Ok(converted) => contents.pairs.push(converted),
             Err(error) if error.is::<BeyondLimit>() => {
-                beyond_limits.push(format!("  {}: {error}", String::from_utf8_lossy(&pair.key)));
+                beyond_limits.push(format!("  {}: {error}", quote(&pair.key)));
             }
             Err(error) => {
-                let key = String::from_utf8_lossy(&pair.key).into_owned();
+                let key = String::from_utf8_lossy(&pair.key);
                 let start = key.split_inclusive('/').take(if key.starts_with(ROOT) { 3 } else { 2 }).collect();
-                problems.entry((start, format!("{error:#}"))).or_insert((key, 0)).1 += 1;
+                problems.entry((start, format!("{error:#}"))).or_insert((quote(&pair.key), 0)).1 += 1;
             }
         }
     }
     ensure!(problems.is_empty() && beyond_limits.is_empty(), report(&problems, beyond_limits));
-    Ok((contents, converter.cluster))
+    Ok(Converted { contents, cluster: converter.cluster, warnings: converter.warnings })
 }
 
 fn report(problems: &Problems, beyond_limits: Vec<String>) -> String {
@@ -86,7 +94,16 @@ fn report(problems: &Problems, beyond_limits: Vec<String>) -> String {
         more => format!("  {key} and {more} more: {reason}"),
     }));
     lines.extend(beyond_limits);
-    lines.join("\n")
+    // A reason can contain text of the object.
+    lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n")
+}
+
+/// A key as a word for bash, without control characters. Tenants choose the names, and an administrator copies the key into a command.
+fn quote(key: &[u8]) -> String {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/.:-_".contains(byte);
+    let escape = |byte: &u8| if is_plain(byte) { char::from(*byte).to_string() } else { format!("\\x{byte:02x}") };
+    let text: String = key.iter().map(escape).collect();
+    if key.iter().all(is_plain) { text } else { format!("$'{text}'") }
 }
 
 impl<'a> Converter<'a> {
@@ -97,7 +114,7 @@ impl<'a> Converter<'a> {
             (layout::prefix(info.group, info.resource), (resource, Some(kind)))
         };
         let resources = layout::stored_kinds().map(entry).collect();
-        Self { resources, with_webhook: HashSet::new(), encryption, cluster: Cluster::default() }
+        Self { resources, with_webhook: HashSet::new(), encryption, cluster: Cluster::default(), warnings: Vec::new() }
     }
 
     fn convert(&mut self, pair: &KeyValue) -> Result<KeyValue> {
@@ -138,14 +155,16 @@ impl<'a> Converter<'a> {
             if let Some(config) = self.encryption {
                 value = config.seal(group, plural, &key, &value);
             }
-            // JSON can be six times as long as protobuf. Not even the finalizers of a longer object could be removed.
+            // JSON can be six times as long as protobuf. The store would reject every update of a longer object.
             if value.len() + 3 * key.len() + TRANSACTION_BYTES <= bytes_max {
                 break (key, value);
             }
-            // An update would drop them, too.
+            // The API also drops managedFields from an object that is too long.
             if value::remove(&mut object, &["metadata", "managedFields"]).is_none() {
                 bail!(BeyondLimit(format!("longer than the store's limit of {} KiB as JSON", bytes_max >> 10)));
             }
+            self.warnings
+                .push(format!("{} is imported without managedFields, because it is too long", quote(&pair.key)));
         };
         if pair.key.starts_with(DEFINITIONS) {
             self.define(&object)?;
@@ -165,5 +184,25 @@ impl<'a> Converter<'a> {
         let resource = Resource::new(group, "", plural, text(&["names", "kind"]), text(&["scope"]) == "Namespaced");
         self.resources.insert(prefix, (resource, None));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_object_that_loses_its_managed_fields_gets_a_warning() {
+        let metadata = json!({"name": "a", "namespace": "n", "managedFields": [{"manager": "m".repeat(10_000)}]});
+        let data = json!({"a": "x".repeat(1530 * 1024)});
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+        let key = "/registry/configmaps/n/a";
+        let pair = KeyValue { key: key.into(), value: object.to_string().into(), ..KeyValue::default() };
+        let mut converter = Converter::new(None);
+        let stored = converter.convert(&pair).unwrap().value;
+        let stored = String::from_utf8_lossy(&stored);
+        assert!(stored.contains(&data.to_string()) && !stored.contains("managedFields"));
+        assert_eq!(converter.warnings, [format!("{key} is imported without managedFields, because it is too long")]);
     }
 }
