@@ -28,7 +28,7 @@ const SYSTEM_FILES: [&str; 11] = [
 const JOURNAL_ARGUMENTS: [&str; 5] =
     ["--unit=raftsman", "--unit=raftsman-agent", "--lines=50000", "--output=short-iso-precise", "--no-pager"];
 const READ_BYTES: u64 = 64 << 10;
-/// The journal splits lines into pieces of 48 KiB. Only audit events are that long.
+/// A longer message counts as a piece of an audit event. The journal splits lines at 48 KiB; this limit leaves a margin.
 const JOURNAL_PIECE_BYTES_MIN: usize = 40 << 10;
 const HAS_AUDIT_EVENTS: &str = "left out, because it contains audit events (--audit-log-path -)";
 
@@ -74,8 +74,11 @@ pub(super) fn journal() -> Result<String> {
 pub(super) fn reject_audit_events_in_journal(text: &str) -> Result<()> {
     // A line begins with `TIME HOST raftsman[PID]: `.
     let messages = || text.lines().filter_map(|line| Some(line.split_once("]: ")?.1));
-    // This field follows the objects of an event.
-    let has_last_piece = messages().next().is_some_and(|first| first.contains(r#","requestReceivedTimestamp":""#));
+    // This field follows `requestObject` and `responseObject`.
+    let is_last_piece = |message: &str| message.contains(r#","requestReceivedTimestamp":""#);
+    // journalctl shows `[48.0K blob data]` for a piece that is not printable, for example because it ends within a character.
+    let follows_blob = messages().zip(messages().skip(1)).filter(|(previous, _)| previous.ends_with(" blob data]"));
+    let has_last_piece = messages().take(1).chain(follows_blob.map(|(_, message)| message)).any(is_last_piece);
     ensure!(!has_last_piece && messages().all(|message| message.len() < JOURNAL_PIECE_BYTES_MIN), HAS_AUDIT_EVENTS);
     reject_audit_events(messages())
 }

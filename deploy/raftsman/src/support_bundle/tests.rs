@@ -75,8 +75,13 @@ fn a_log_with_audit_events_is_left_out() {
 fn a_journal_with_a_piece_of_an_audit_event_is_left_out() {
     let (middle, end) = ("x".repeat(48 << 10), r#""db":"aGlkZGVu"}},"requestReceivedTimestamp":"2027"}"#);
     let start = r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1""#;
-    for (messages, is_kept) in [(["a", start], false), ([&middle, end], false), ([end, "a"], false), (["a", end], true)]
-    {
+    for (messages, is_kept) in [
+        (["a", start], false),
+        ([&middle, end], false),
+        ([end, "a"], false),
+        (["[48.0K blob data]", end], false),
+        (["a", end], true),
+    ] {
         let journal = messages.map(|message| format!("2027-01-01T00:00:00+0000 one raftsman[1]: {message}\n")).concat();
         assert_eq!(machine::reject_audit_events_in_journal(&journal).is_ok(), is_kept);
     }
