@@ -176,8 +176,10 @@ impl Controller {
             Ok(()) => rescale(api, name, scale, 0).await,
             error => error,
         };
-        // After a 4xx response the Scale is unchanged, so undo the condition. After a timeout or 5xx, the write may have succeeded.
-        if matches!(&outcome, Err(kube::Error::Api(status)) if (400..500).contains(&status.code)) {
+        // Undo the condition if the Scale was rejected. After a timeout or 5xx, the write may have succeeded. The same holds for 429,
+        // which can be the response to the client's repetition of such a write.
+        if matches!(&outcome, Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429)
+        {
             report.status.conditions = conditions;
         }
         outcome

@@ -291,6 +291,7 @@ async fn a_workload_is_scaled_to_zero_only_after_the_status_has_recorded_it() {
         (200, 500, "version 1 at zero; scale; version 2 at zero"),
         // The client has repeated a write that was stored after its timeout.
         (200, 409, "version 1 at zero; scale; version 2 at zero"),
+        (200, 429, "version 1 at zero; scale; version 2 at zero"),
     ] {
         let written = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&written);
