@@ -110,9 +110,9 @@ fn wanted(endpoints: &Endpoints, mirror: &mut Mirror) -> Vec<(&'static str, Vec<
     let mut left_bytes = SLICES_BYTES_MAX;
     while let Some(subset) = subsets.next() {
         let addresses = subset.addresses.iter().chain(&subset.not_ready_addresses).flatten();
-        let is_six: BTreeSet<bool> = addresses.map(|address| address.ip.contains(':')).collect();
+        let families: BTreeSet<bool> = addresses.map(|address| address.ip.contains(':')).collect();
         // Each family has its own slice.
-        let Some(left) = left_bytes.checked_sub(is_six.len() * metadata_bytes + json_bytes(&subset)) else {
+        let Some(left) = left_bytes.checked_sub(families.len() * metadata_bytes + json_bytes(&subset)) else {
             mirror.too_many += 1 + subsets.len();
             break;
         };

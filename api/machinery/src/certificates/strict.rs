@@ -18,7 +18,8 @@ const SET: u8 = 0x31;
 const ATTRIBUTES: u8 = 0xa0;
 /// Tags of email addresses, DNS names, URIs and IP addresses with the bit for constructed values.
 const CONSTRUCTED_NAMES: [u8; 4] = [0xa1, 0xa2, 0xa6, 0xa7];
-/// Longest extension `basicConstraints`; a valid one has at most 17 bytes after its ID. x509-parser reads nested values in it up to 50 times.
+/// Longest extension `basicConstraints` after its ID. A valid one has at most 17 bytes there: 12 of content, the flag `critical` and a header.
+/// x509-parser reads nested values in it again at each of up to 50 levels.
 const BASIC_CONSTRAINTS_BYTES_MAX: usize = 32;
 
 /// Returns `None` if the requested extensions are malformed, or would take long to parse.
@@ -33,7 +34,7 @@ pub(super) fn check_extensions(request: &[u8]) -> Option<()> {
         if attribute.read(OBJECT_ID)?.0 != OID_PKCS9_EXTENSION_REQUEST.as_bytes() {
             continue;
         }
-        // Only the first value of the attribute is parsed.
+        // x509-parser reads only the first value of the attribute.
         let mut extensions = attribute.only(SET)?.read(SEQUENCE)?;
         while !extensions.0.is_empty() {
             let mut extension = extensions.read(SEQUENCE)?;

@@ -9,7 +9,8 @@ use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 /// Longest certificate in DER. x509-parser builds a tree of some extensions, which can take 220 times their size.
 /// rustls has the same limit for the whole chain of a peer.
 const CERTIFICATE_BYTES_MAX: usize = 64 << 10;
-/// Longest extension `basicConstraints`; a valid one has at most 12 bytes. x509-parser reads nested values in it up to 50 times.
+/// Longest content of the extension `basicConstraints`; a valid one has at most 12 bytes.
+/// x509-parser reads nested values in it again at each of up to 50 levels.
 const BASIC_CONSTRAINTS_BYTES_MAX: usize = 32;
 
 #[derive(Debug, thiserror::Error)]
