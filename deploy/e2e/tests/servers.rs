@@ -229,7 +229,7 @@ async fn a_used_server_begins_no_empty_cluster_in_etcd() -> Result<()> {
         members.restart(0)
     })?;
     let error = server.until_ready().await.err().context("the server has begun an empty cluster")?;
-    ensure!(format!("{error:#}").contains("but a server has run here"), "{error:#}");
+    ensure!(format!("{error:#}").contains("it has no objects, but a server has run in"), "{error:#}");
     let marker = pb::RangeRequest { key: "/raftsman/cluster".into(), ..Default::default() };
     ensure!(members.client()?.range(marker).await?.kvs.is_empty(), "etcd was marked");
 
@@ -241,7 +241,7 @@ async fn a_used_server_begins_no_empty_cluster_in_etcd() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_begins_no_empty_cluster_beside_the_data_of_etcd_or_of_a_server() -> Result<()> {
     let mut members = Members::start(1).await?;
-    for (folder, advice) in [("member/snap", "raftsman restore"), ("store/wal", "raftsman server")] {
+    for (folder, advice) in [("member", "etcdctl snapshot save"), ("store", "raftsman server")] {
         members.kill(0)?;
         std::fs::remove_dir_all(members.data_dir(0))?;
         std::fs::create_dir_all(members.data_dir(0).join(folder))?;

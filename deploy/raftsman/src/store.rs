@@ -206,12 +206,14 @@ fn check_foreign_data(config: &store::Config) -> Result<()> {
     if config.joins_existing_cluster || store::member::is_in_use(config)? {
         return Ok(());
     }
-    let (dir, has) = (config.data_dir.display(), |name| config.data_dir.join(name).exists());
+    // The content of these folders may be readable only for another user.
+    let (dir, has) = (config.data_dir.display(), |name| config.data_dir.join(name).is_dir());
     ensure!(
-        !has("member/snap") && !has("member/wal"),
-        "{dir} has the files of etcd, which have another format: pass a snapshot to `raftsman restore` with another data directory"
+        !has("member"),
+        "{dir} has the files of etcd, which have another format: start etcd on them, run `etcdctl snapshot save`, and pass that \
+         file to `raftsman restore` with another data directory"
     );
-    ensure!(!has("store/wal"), "{dir} is the data directory of a server: start it with `raftsman server`");
+    ensure!(!has("store"), "{dir} is the data directory of a server: start it with `raftsman server`");
     Ok(())
 }
 

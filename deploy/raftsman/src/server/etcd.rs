@@ -63,6 +63,11 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
 
 /// Marks an empty etcd cluster as that of these keys. Returns false if it was so already.
 async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
+    // The marker is no proof of objects: it survives `etcdctl del /registry --prefix`.
+    let namespace = pb::RangeRequest { key: NAMESPACE_KEY.into(), ..Default::default() };
+    if store.range(namespace).await?.kvs.is_empty() {
+        check_lost_etcd(data_dir)?;
+    }
     let own = hex(&hash(pki.service_account_key()?.as_bytes()));
     let is_missing = |key: &'static str| pb::Compare {
         key: key.into(),
@@ -74,9 +79,6 @@ async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
     let compare = vec![is_missing(CLUSTER_KEY), is_missing(NAMESPACE_KEY)];
     // A full etcd rejects a transaction with a put even if its comparisons fail.
     let is_unmarked = store.range(cluster_key()).await?.kvs.is_empty();
-    if is_unmarked {
-        check_lost_etcd(data_dir)?;
-    }
     let is_new = is_unmarked && store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
     let stored = store.range(cluster_key()).await?.kvs.pop();
     let stored = stored.context("it has the objects of a kube-apiserver, which are stored in another format")?;
@@ -115,5 +117,23 @@ mod tests {
         assert!(claim(&store, &pki, folder.path()).await.unwrap());
         store.set_full(true);
         assert!(!claim(&store, &pki, folder.path()).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_used_server_needs_the_objects_of_its_cluster() {
+        let (folder, store) = (tempfile::tempdir().unwrap(), MemoryStore::new());
+        let pki = Pki::create(&folder.path().join("pki")).unwrap();
+        let failure = async |store| claim(store, &pki, folder.path()).await.err().map(|error| error.to_string());
+        assert_eq!(failure(&store).await, None);
+        std::fs::write(crate::kubeconfig::path(folder.path()), "").unwrap();
+        let advice = format!("stop-containers --data-dir {}", folder.path().display());
+        assert!(failure(&store).await.is_some_and(|message| message.contains(&advice)), "only the marker is left");
+
+        let foreign = MemoryStore::new();
+        for store in [&store, &foreign] {
+            store.put(pb::PutRequest { key: NAMESPACE_KEY.into(), ..Default::default() }).await.unwrap();
+        }
+        assert_eq!(failure(&store).await, None);
+        assert!(failure(&foreign).await.is_some_and(|message| message.contains("kube-apiserver")));
     }
 }

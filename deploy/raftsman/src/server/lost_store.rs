@@ -36,23 +36,28 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
     ensure!(
         traces.is_empty(),
         "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
-         server, or use `raftsman restore`; to start an empty cluster, run `raftsman stop-containers` and move these away: {}",
+         server, or use `raftsman restore`; {}",
         config.data_dir.join("store").display(),
-        traces.join(" ")
+        advice_for_empty_cluster(&config.data_dir, &traces)
     );
     Ok(())
 }
 
-/// Rejects a used data directory, after etcd was found without a cluster.
+/// Fails if a server has run in this directory. Called when etcd has no objects.
 pub(super) fn check_lost_etcd(data_dir: &Path) -> Result<()> {
     let traces = traces(data_dir);
     ensure!(
         traces.is_empty(),
-        "it has no cluster of Raftsman, but a server has run here: check --etcd-servers, or restore etcd; to start an empty cluster, \
-         run `raftsman stop-containers` and move these away: {}",
-        traces.join(" ")
+        "it has no objects, but a server has run in {}: check --etcd-servers, or restore etcd; {}",
+        data_dir.display(),
+        advice_for_empty_cluster(data_dir, &traces)
     );
     Ok(())
+}
+
+fn advice_for_empty_cluster(data_dir: &Path, traces: &[String]) -> String {
+    let (dir, traces) = (data_dir.display(), traces.join(" "));
+    format!("to start an empty cluster, run `raftsman stop-containers --data-dir {dir}` and move these away: {traces}")
 }
 
 /// Adds the remedies if a server that has run before fails to join. The store tries to join only if it lacks `identity.json`.
