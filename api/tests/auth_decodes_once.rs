@@ -169,16 +169,19 @@ async fn large_claims(kinds: &Kinds, storage: &Storage) {
     for name in &names {
         let volume = if name == "claim-9" { name } else { "" };
         create(kinds, ("", "persistentvolumeclaims"), name, json!({"spec": {"volumeName": volume}})).await;
-        let secret = json!({"namespace": "a", "name": name});
-        let spec = json!({"claimRef": secret, "csi": {"nodeStageSecretRef": secret}});
+        let [claim, secret] = [name.as_str(), "shared"].map(|name| json!({"namespace": "a", "name": name}));
+        let spec = json!({"claimRef": claim, "csi": {"nodeStageSecretRef": secret}});
         create(kinds, ("", "persistentvolumes"), name, json!({"spec": spec})).await;
     }
     let volumes = Value::from_iter(names.iter().map(|name| json!({"persistentVolumeClaim": {"claimName": name}})));
     create(kinds, ("", "pods"), "claims", json!({"spec": {"nodeName": "claims", "volumes": volumes}})).await;
     let node = UserInfo::new("system:node:claims", ["system:nodes"]);
-    // Decodes the pod and the volume.
-    assert!(authorizer.decide(&Attributes::on_object(&node, "get", "", "persistentvolumes", "claim-9")).await.allowed);
-    for (name, want) in [("claim-9", true), ("claim-8", false)] {
+    // Decodes the pod and the volumes.
+    for name in &names {
+        assert!(authorizer.decide(&Attributes::on_object(&node, "get", "", "persistentvolumes", name)).await.allowed);
+    }
+    // No claim is decoded for a Secret that no volume names.
+    for (name, want) in [("unused", false), ("shared", true)] {
         let attributes = Attributes::on_object(&node, "get", "", "secrets", name).in_namespace("a");
         let (decision, most) = most_decodes_per_poll(authorizer.decide(&attributes)).await;
         assert_eq!((decision.allowed, most), (want, u64::from(want)), "{name}");

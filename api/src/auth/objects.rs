@@ -16,6 +16,7 @@ use api_storage::{
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::TryFutureExt;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use parking_lot::Mutex;
@@ -57,23 +58,10 @@ pub struct LiveObjects {
     /// Reads and updates of the Secrets that contain tokens. These tokens lack the uid of their Secret, so a revoked one is looked up at
     /// each use, which must not delay other tokens.
     legacy_reads: FairSemaphore,
-    /// Turns for decoding large objects; see [`take_turn`].
-    decode_turns: FairSemaphore,
-    /// Turns for recording a use in large Secrets. They are separate, because an update keeps its turn while it waits for the store.
-    update_turns: FairSemaphore,
-}
-
-/// An object from the cache or from the store.
-struct Found {
-    object: Arc<Stored>,
-    /// The permit of the read. Limits the copies of objects that wait for a turn.
-    _permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Found {
-    fn cached(object: Arc<Stored>) -> Self {
-        Self { object, _permit: None }
-    }
+    /// Turns for decoding large objects from the cache; see [`find_in_turn`].
+    cache_turns: FairSemaphore,
+    /// Turns for reading or updating large objects in the store. They are separate, because they are held while the store is slow.
+    store_turns: FairSemaphore,
 }
 
 impl std::fmt::Debug for LiveObjects {
@@ -102,19 +90,21 @@ impl LiveObjects {
             attempted: Mutex::default(),
             reads: FairSemaphore::new(READS_MAX),
             legacy_reads: FairSemaphore::new(READS_MAX),
-            decode_turns: FairSemaphore::new(1),
-            update_turns: FairSemaphore::new(1),
+            cache_turns: FairSemaphore::new(1),
+            store_turns: FairSemaphore::new(1),
         })
     }
 
-    /// The object with this uid and its state; `None` if that state is `Missing`.
+    /// The object with this uid and its state; `None` if that state is `Missing`. `extract` is the key of the
+    /// [`Extract`] that the caller takes of an object that is not being deleted.
     async fn find(
         &self,
         what: Bound,
         namespace: &str,
         name: &str,
         uid: &str,
-    ) -> Result<Option<(Presence, Found)>, String> {
+        extract: Option<EncodingKey>,
+    ) -> Result<Option<(Presence, Arc<Stored>)>, String> {
         let (store, namespace) = match what {
             Bound::ServiceAccount => (&self.accounts, Some(namespace)),
             Bound::Pod => (&self.pods, Some(namespace)),
@@ -128,45 +118,51 @@ impl LiveObjects {
         if matches!(what, Bound::ServiceAccount | Bound::Pod) {
             store.ensure_cache();
         }
-        let found = match store.cached_object(namespace, name) {
-            Some(object) if object.uid() == uid => Some(Found::cached(object)),
-            _ => read(&self.reads, store, namespace, name).await?.filter(|found| found.object.uid() == uid),
+        let key = |object: &Stored| if object.is_deleting() { Some(DELETED_AT) } else { extract };
+        let with_uid = |found: Option<Arc<Stored>>| found.filter(|object| object.uid() == uid);
+        let in_cache = || std::future::ready(Ok(with_uid(store.cached_object(namespace, name))));
+        let in_store = || read(&self.reads, store, namespace, name).map_ok(with_uid);
+        let owner = namespace.unwrap_or_default();
+        let object = match find_in_turn(&self.cache_turns, owner, key, in_cache).await? {
+            None => find_in_turn(&self.store_turns, owner, key, in_store).await?,
+            cached => cached,
         };
-        if let Some(found) = found.as_ref().filter(|found| found.object.is_deleting()) {
-            self.wait_to_extract(&found.object, DELETED_AT).await;
-        }
-        let found = found.map(|found| (presence(&found.object), found));
-        let found = found.filter(|(state, _)| *state != Presence::Missing);
+        let found = object.map(|object| (presence(&object), object)).filter(|(state, _)| *state != Presence::Missing);
         if found.is_none() {
             remember(&self.gone, uid.into());
         }
         Ok(found)
     }
-
-    /// The token in a Secret; `None` if the Secret is being deleted or has none.
-    async fn token_of(&self, found: Option<Found>) -> Option<SecretToken> {
-        let found = found.filter(|found| !found.object.is_deleting())?;
-        self.wait_to_extract(&found.object, TOKEN).await;
-        extract_token(&found.object)
-    }
-
-    /// Waits for a turn if the object must be decoded for its [`Extract`] with this key.
-    async fn wait_to_extract(&self, object: &Stored, key: EncodingKey) {
-        if object.encoding(key).is_none() {
-            take_turn(&self.decode_turns, object).await;
-        }
-    }
 }
 
-/// Lets the work on large objects continue one by one, and other tasks run in between. Namespaces take turns. Returns `None` at once
-/// for a small object.
-async fn take_turn(turns: &FairSemaphore, object: &Stored) -> Option<OwnedSemaphorePermit> {
-    if object.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX {
-        return None;
+/// Runs `lookup`. If its object is large and lacks the [`Extract`] that `key` names, waits for a turn and runs it again.
+/// It waits without the object, because otherwise each waiting request could keep another version in memory.
+async fn find_in_turn<F: Future<Output = Result<Option<Arc<Stored>>, String>>>(
+    turns: &FairSemaphore,
+    namespace: &str,
+    key: impl Fn(&Stored) -> Option<EncodingKey>,
+    lookup: impl Fn() -> F,
+) -> Result<Option<Arc<Stored>>, String> {
+    let needs_turn =
+        |object: &Stored| is_large(object) && key(object).is_some_and(|key| object.encoding(key).is_none());
+    let found = lookup().await?;
+    if !found.as_deref().is_some_and(needs_turn) {
+        return Ok(found);
     }
-    let turn = turns.acquire_for(object.namespace().unwrap_or_default()).await.ok();
+    drop(found);
+    let _turn = take_turn(turns, namespace).await?;
+    lookup().await
+}
+
+fn is_large(object: &Stored) -> bool {
+    object.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
+}
+
+/// Waits for a turn of the namespace, and then lets other tasks run.
+async fn take_turn(turns: &FairSemaphore, namespace: &str) -> Result<OwnedSemaphorePermit, String> {
+    let turn = turns.acquire_for(namespace).await.map_err(|error| error.to_string())?;
     tokio::task::yield_now().await;
-    turn
+    Ok(turn)
 }
 
 /// Reads an object from the store; `None` if it does not exist.
@@ -175,10 +171,10 @@ async fn read(
     store: &ResourceStore,
     namespace: Option<&str>,
     name: &str,
-) -> Result<Option<Found>, String> {
-    let permit = permits.acquire_for(namespace.unwrap_or_default()).await.map_err(|error| error.to_string())?;
+) -> Result<Option<Arc<Stored>>, String> {
+    let _permit = permits.acquire_for(namespace.unwrap_or_default()).await.map_err(|error| error.to_string())?;
     match get(store, namespace, name).await {
-        Ok(object) => Ok(Some(Found { object, _permit: Some(permit) })),
+        Ok(object) => Ok(Some(object)),
         Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(None),
         Err(error) => Err(error.to_string()),
     }
@@ -187,7 +183,7 @@ async fn read(
 /// Gets an object. A large one starts the watch cache of its kind, because only cached versions keep their [`Extract`].
 async fn get(store: &ResourceStore, namespace: Option<&str>, name: &str) -> Result<Arc<Stored>, StorageError> {
     let object = store.get(namespace, name, ReadRevision::Consistent).await?;
-    let needs_cache = object.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX && store.cached_objects().is_none();
+    let needs_cache = is_large(&object) && store.cached_objects().is_none();
     if needs_cache && store.catch_up().await.is_ok() {
         return store.get(namespace, name, ReadRevision::Consistent).await;
     }
@@ -201,7 +197,11 @@ fn is_use_recorded(secret: &Stored, today: Date) -> bool {
     last_used.is_some_and(|day| day == today || Some(day) == today.tomorrow().ok())
 }
 
-fn extract_token(secret: &Stored) -> Option<SecretToken> {
+/// The token in a Secret; `None` if the Secret is being deleted or has none.
+fn token_of(secret: &Stored) -> Option<SecretToken> {
+    if secret.is_deleting() {
+        return None;
+    }
     // Base64 is less than twice as long as the token.
     let encoded = Extract::of(secret, TOKEN, 2 * TOKEN_BYTES_MAX, |secret| {
         let is_for_account = secret["type"] == "kubernetes.io/service-account-token";
@@ -238,15 +238,19 @@ fn remember<T: Eq + Hash>(set: &Mutex<HashSet<T>>, item: T) -> bool {
 #[async_trait]
 impl Objects for LiveObjects {
     async fn presence(&self, what: Bound, namespace: &str, name: &str, uid: &str) -> Result<Presence, String> {
-        Ok(self.find(what, namespace, name, uid).await?.map_or(Presence::Missing, |(state, _)| state))
+        Ok(self.find(what, namespace, name, uid, None).await?.map_or(Presence::Missing, |(state, _)| state))
     }
 
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
-        let cached = self.token_of(self.secrets.cached_object(Some(namespace), secret).map(Found::cached)).await;
+        let key = |secret: &Stored| (!secret.is_deleting()).then_some(TOKEN);
+        let in_cache = || std::future::ready(Ok(self.secrets.cached_object(Some(namespace), secret)));
+        let cached =
+            find_in_turn(&self.cache_turns, namespace, key, in_cache).await?.and_then(|secret| token_of(&secret));
         if matches!(cached, Some(SecretToken::Active(_))) {
             return Ok(cached);
         }
-        Ok(self.token_of(read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?).await)
+        let in_store = || read(&self.legacy_reads, &self.secrets, Some(namespace), secret);
+        Ok(find_in_turn(&self.store_turns, namespace, key, in_store).await?.and_then(|secret| token_of(&secret)))
     }
 
     async fn lists_secret(
@@ -256,10 +260,9 @@ impl Objects for LiveObjects {
         uid: &str,
         secret: &str,
     ) -> Result<Option<bool>, String> {
-        let found = self.find(Bound::ServiceAccount, namespace, account, uid).await?;
+        let found = self.find(Bound::ServiceAccount, namespace, account, uid, Some(SECRETS)).await?;
         let Some((Presence::Present, account)) = found else { return Ok(None) };
-        self.wait_to_extract(&account.object, SECRETS).await;
-        let names = Extract::of(&account.object, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
+        let names = Extract::of(&account, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
             let listed = items_at(account, &["secrets"]).iter().take(LISTED_SECRETS_MAX);
             listed.filter_map(|one| one["name"].as_str()).collect()
         });
@@ -282,19 +285,17 @@ impl Objects for LiveObjects {
 
     async fn token_used(&self, namespace: &str, secret: &str, today: Date) -> Result<(), String> {
         let known = match self.secrets.cached_object(Some(namespace), secret) {
-            None => read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?.map(|found| found.object),
+            None => read(&self.legacy_reads, &self.secrets, Some(namespace), secret).await?,
             cached => cached,
         };
         // The label may not fit into a large Secret, and each attempt decodes it. So there is one attempt per version and day.
-        let is_repeated = |known: &Stored| {
-            known.json_bytes_max() > BRIEF_OBJECT_BYTES_MAX
-                && !remember(&self.attempted, (known.resource_version(), today))
-        };
-        let _turn = match known {
-            Some(known) if is_use_recorded(&known, today) || is_repeated(&known) => return Ok(()),
-            Some(known) => take_turn(&self.update_turns, &known).await,
-            None => None,
-        };
+        let is_repeated =
+            |known: &Stored| is_large(known) && !remember(&self.attempted, (known.resource_version(), today));
+        let needs_turn = known.as_deref().is_some_and(is_large);
+        if known.is_some_and(|known| is_use_recorded(&known, today) || is_repeated(&known)) {
+            return Ok(());
+        }
+        let _turn = if needs_turn { Some(take_turn(&self.store_turns, namespace).await?) } else { None };
         let _permit = self.legacy_reads.acquire_for(namespace).await.map_err(|error| error.to_string())?;
         let preconditions = Preconditions::default();
         let update =
@@ -459,5 +460,23 @@ mod tests {
         }
         drop(permits.split(1));
         assert_eq!(lookups.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
+    }
+
+    #[tokio::test]
+    async fn checks_that_wait_for_a_turn_keep_neither_their_object_nor_a_read() {
+        let (objects, _) = with_account().await;
+        let secret =
+            json!({"metadata": {"name": "a", "namespace": "n", "uid": "1"}, "data": {"a": "x".repeat(40_000)}});
+        let new = NewObject { value: &secret, fields: objects.secret_strategy.fields(&secret) };
+        objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
+        objects.secrets.catch_up().await.unwrap();
+        let stored = objects.secrets.cached_object(Some("n"), "a").unwrap();
+        let references = Arc::strong_count(&stored);
+
+        let _turns = [&objects.cache_turns, &objects.store_turns].map(|turns| turns.try_acquire().unwrap());
+        let mut check = objects.token_in("n", "a");
+        let mut update = objects.token_used("n", "a", Date::constant(2026, 1, 1));
+        assert!(futures::poll!(&mut check).is_pending() && futures::poll!(&mut update).is_pending());
+        assert_eq!((Arc::strong_count(&stored), objects.legacy_reads.available_permits()), (references, READS_MAX));
     }
 }

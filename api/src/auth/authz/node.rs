@@ -80,13 +80,16 @@ impl NodeAuthorizer {
         if !is_complete {
             self.pods.collect(node, Collect::NewAndChanged).await;
         }
+        let mut budget = Budget::default();
         let is_secret = (attributes.group, attributes.resource) == ("", "secrets");
-        if is_secret {
-            let mut budget = Budget::default();
-            self.volumes_need_secret(node, attributes, &mut budget);
+        let is_needed = is_secret && self.volumes_need_secret(node, attributes, &mut budget);
+        if is_complete && !is_needed && !budget.has_skipped() {
+            return false;
+        }
+        if !is_needed {
             self.volumes.decode_skipped(budget).await;
         }
-        (!is_complete || is_secret) && self.authorize(node, attributes).is_ok()
+        self.authorize(node, attributes).is_ok()
     }
 
     /// True if the volume of one of the node's claims needs the requested Secret.

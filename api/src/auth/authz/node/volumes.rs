@@ -32,7 +32,7 @@ pub(super) struct Volumes {
     turns: FairSemaphore,
 }
 
-/// Lets a lookup decode claims of at most [`BRIEF_OBJECT_BYTES_MAX`] in total. It treats the other new ones as unbound.
+/// Limits the claims that one lookup decodes to [`BRIEF_OBJECT_BYTES_MAX`]. Further undecoded claims count as unbound.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     decoded_bytes: usize,
@@ -40,6 +40,10 @@ pub(super) struct Budget {
 }
 
 impl Budget {
+    pub(super) fn has_skipped(&self) -> bool {
+        !self.skipped.is_empty()
+    }
+
     /// True if the lookup may read the claim. Otherwise records it for [`Volumes::decode_skipped`].
     fn allows(&mut self, claim: &Arc<Stored>) -> bool {
         let bytes = if claim.encoding(VOLUME_NAME).is_some() { 0 } else { claim.json_bytes_max() };
@@ -93,20 +97,26 @@ impl Volumes {
 
     /// True if a kubelet needs the secret to mount the volume of one of these claims.
     pub(super) fn need_secret(&self, secret: Place<'_>, claims: Claims<'_>, budget: &mut Budget) -> bool {
-        let mut volume_of = |(namespace, name): Place<'_>| {
+        let volume_of = |(namespace, name): Place<'_>, budget: &mut Budget| {
             let claim = self.claims.cached_object(Some(namespace), name).filter(|claim| budget.allows(claim))?;
             self.volume_of(&claim)
         };
         // The pods of a tenant can name far more claims than the cluster has volumes.
-        let volumes: Vec<Arc<Stored>> = if claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0) {
-            self.volumes.cached_in("").into_iter().flatten().collect()
-        } else {
-            claims.places().filter_map(&mut volume_of).collect()
-        };
+        let has_many_claims = claims.count() as u64 > self.volumes.cached_objects().unwrap_or(0);
+        let mut volumes: Vec<Arc<Stored>> = Vec::new();
+        if !has_many_claims {
+            volumes.extend(claims.places().filter_map(|claim| volume_of(claim, budget)));
+        }
+        // A search in all volumes needs only the claims of those that name the secret.
+        if has_many_claims || budget.has_skipped() {
+            budget.skipped.clear();
+            volumes = self.volumes.cached_in("").into_iter().flatten().collect();
+        }
         let with_secret = |volume: Arc<Stored>| {
             let mount = Mount::of(&volume);
             let has_secret = mount.places().skip(1).any(|own| own == secret);
-            let is_needed = has_secret && volume_of(mount.claim()).is_some_and(|bound| bound.name() == volume.name());
+            let is_needed =
+                has_secret && volume_of(mount.claim(), budget).is_some_and(|bound| bound.name() == volume.name());
             is_needed.then_some(mount)
         };
         let mounts: Vec<Mount> = volumes.into_iter().filter_map(with_secret).collect();
@@ -118,17 +128,23 @@ impl Volumes {
     /// Decodes the claims that a lookup has skipped, so that the next one finds their volumes.
     pub(super) async fn decode_skipped(&self, budget: Budget) {
         for claim in budget.skipped.iter().filter_map(Weak::upgrade) {
-            self.decode_in_turn(&claim).await;
+            self.decode_in_turn(claim).await;
         }
     }
 
-    /// Decodes a new version of a claim, after other tasks have run.
-    async fn decode_in_turn(&self, claim: &Stored) {
-        if claim.encoding(VOLUME_NAME).is_none() {
-            let _turn = self.turns.acquire_for(claim.namespace().unwrap_or_default()).await;
-            tokio::task::yield_now().await;
-            volume_name(claim);
+    /// Returns the claim if it was decoded before. Otherwise waits for a turn, and decodes the version that the cache has then.
+    async fn decode_in_turn(&self, claim: Arc<Stored>) -> Option<Arc<Stored>> {
+        if claim.encoding(VOLUME_NAME).is_some() {
+            return Some(claim);
         }
+        let (namespace, name) = (claim.namespace()?.to_owned(), claim.name().to_owned());
+        // Otherwise each waiting request could keep another version in memory.
+        drop(claim);
+        let _turn = self.turns.acquire_for(&namespace).await;
+        tokio::task::yield_now().await;
+        let claim = self.claims.cached_object(Some(&namespace), &name)?;
+        volume_name(&claim);
+        Some(claim)
     }
 
     /// True if the CSI driver of one of the pod's volumes requests tokens for the audience.
@@ -150,7 +166,7 @@ impl Volumes {
         let names = references(pod).into_iter().filter(|(kind, _)| *kind == Referenced::PersistentVolumeClaim);
         for (_, name) in names {
             let Some(claim) = self.claims.cached_object(Some(meta::namespace(pod)), name.as_str()) else { continue };
-            self.decode_in_turn(&claim).await;
+            let Some(claim) = self.decode_in_turn(claim).await else { continue };
             if self.volume_of(&claim).is_some_and(|volume| requests(driver_of(&volume).first())) {
                 return Ok(true);
             }
@@ -196,5 +212,33 @@ impl Mount {
     fn places(&self) -> impl Iterator<Item = Place<'_>> {
         let mut texts = self.0.texts();
         std::iter::from_fn(move || texts.next().zip(texts.next()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api_storage::{ContinueKey, NewObject};
+
+    #[tokio::test]
+    async fn a_claim_is_not_kept_while_it_waits_for_a_turn() {
+        let volumes =
+            Volumes::new(&Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test")));
+        let value = serde_json::json!({"metadata": {"name": "c", "namespace": "n"}});
+        volumes
+            .claims
+            .create(Some("n"), "c", NewObject { value: &value, fields: Default::default() }, None)
+            .await
+            .unwrap();
+        volumes.catch_up().await.unwrap();
+        let claim = volumes.claims.cached_object(Some("n"), "c").unwrap();
+        let references = Arc::strong_count(&claim);
+
+        let budget = Budget { skipped: vec![Arc::downgrade(&claim)], ..Budget::default() };
+        let mut decoding = Box::pin(volumes.decode_skipped(budget));
+        assert!(futures::poll!(&mut decoding).is_pending());
+        assert_eq!(Arc::strong_count(&claim), references);
+        decoding.await;
+        assert!(claim.encoding(VOLUME_NAME).is_some());
     }
 }
