@@ -10,7 +10,7 @@ use api_machinery::meta;
 use api_machinery::selector::{FieldSelector, LabelSelector};
 use api_machinery::status::{Cause, Status, reason};
 use api_machinery::value::{get, items_at, str_or_empty};
-use api_storage::{ListOptions, ListRevision, Predicate, Stored};
+use api_storage::{ListOptions, ListRevision, Predicate, ReadRevision, StorageError, Stored};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -205,14 +205,17 @@ impl Binding {
         // As in kube-apiserver, a request for a Namespace is in that namespace.
         let namespace = if request.is_for_namespace() { request.name(object) } else { request.cx.namespace };
         let (store, options) = (stored_as.unwrap_or(kind).store()?, self.list_options(kind, namespace)?);
-        let mut listed = store.list(options.clone()).await;
+        let (namespace, name) = (options.namespace.clone(), str_or_empty(&self.param_ref, &["name"]));
+        let mut listed = store.list(options).await.map(|page| page.items);
         // The cache may not have a parameter that was just created. kube-apiserver also reads only a named one again.
-        let is_named = !str_or_empty(&self.param_ref, &["name"]).is_empty();
-        if is_named && listed.as_ref().is_ok_and(|page| page.items.is_empty()) {
-            listed = store.list(ListOptions { revision: ListRevision::Consistent, ..options }).await;
+        if !name.is_empty() && listed.as_ref().is_ok_and(Vec::is_empty) {
+            listed = match store.get(namespace.as_deref(), name, ReadRevision::Consistent).await {
+                Err(StorageError::NotFound { .. } | StorageError::BadRequest(_)) => Ok(Vec::new()),
+                read => read.map(|stored| vec![stored]),
+            };
         }
         let found = match listed {
-            Ok(page) => page.items,
+            Ok(found) => found,
             Err(error) if error.is_unavailable() => return Err(Error::Fatal(kind.status(&error, ""))),
             Err(error) => return Err(Error::Ignorable(error.to_string())),
         };
