@@ -176,8 +176,8 @@ impl Controller {
             Ok(()) => rescale(api, name, scale, 0).await,
             error => error,
         };
-        // Undo the condition if the Scale was rejected. After a timeout or 5xx, the write may have succeeded. The same holds for 429,
-        // which can be the response to the client's repetition of such a write.
+        // Undo the condition if one of the two writes was rejected. After a timeout or 5xx, the Scale may have changed. The same holds
+        // for 429, which can be the response to the client's repetition of such a write.
         if matches!(&outcome, Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429)
         {
             report.status.conditions = conditions;

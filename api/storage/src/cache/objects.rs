@@ -115,7 +115,7 @@ impl Objects {
     }
 }
 
-/// The cache is emptied or filled again. From now on, the objects count as memory of the responses that still have them.
+/// Marks all objects as not cached, so that they count as memory of the responses that still have them.
 impl Drop for Objects {
     fn drop(&mut self) {
         self.all.values().for_each(|object| object.set_cached(false));
