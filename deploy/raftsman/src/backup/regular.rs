@@ -27,10 +27,10 @@ const BYTES_PER_SECOND_MAX: u64 = 32 << 20;
 /// A backup leaves a tenth of the disk free, but at least and at most this much. The lower limit is above the one at which
 /// the store rejects writes (`store::config`).
 const RESERVE_BYTES: RangeInclusive<u64> = 1 << 30..=2 << 30;
-const EXTENSION: &str = ".backup";
+pub(crate) const EXTENSION: &str = ".backup";
 /// File in the data directory with the random ID in the names of its backups. It is not restored.
 /// The ID of the cluster is not enough: all clusters that begin with the same `--initial-cluster` share it.
-const ID_FILE: &str = "backup-id";
+pub(crate) const ID_FILE: &str = "backup-id";
 /// Labels that take the place of the time in the names of failed backups.
 const UNCONFIRMED: &str = "unconfirmed";
 const MISSING_KEYS: &str = "missing-keys";

@@ -1,19 +1,27 @@
 //! Keeps a server that has lost its store from beginning an empty cluster, which would remove all pods and, in time, all backups.
 
+use crate::backup::regular::{EXTENSION, ID_FILE};
 use crate::config::Config;
 use crate::{join, kubeconfig};
 use anyhow::{Result, anyhow, ensure};
 use std::path::{Path, PathBuf};
 
 /// Paths that show that a server has run here. Step 2 of `deploy/RESTORE.md` leaves only the folders.
-fn traces(data_dir: &Path) -> Vec<String> {
-    // The first start writes this file last.
-    let file = Some(kubeconfig::path(data_dir)).filter(|file| file.exists());
+fn traces(data_dir: &Path, backup_dir: Option<&Path>) -> Vec<String> {
+    // The first start writes the kubeconfig last. With the old ID, a new cluster would remove the old backups in `--backup-dir`.
+    let files = [kubeconfig::path(data_dir), data_dir.join(ID_FILE)].into_iter().filter(|file| file.exists());
     let has_entries = |folder: &PathBuf| {
         folder.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found"))
     };
     let folders = ["node/pods", "backups"].map(|name| data_dir.join(name));
-    file.into_iter().chain(folders.into_iter().filter(has_entries)).map(|path| path.display().to_string()).collect()
+    let mut found: Vec<PathBuf> = files.chain(folders.into_iter().filter(has_entries)).collect();
+    // Inside the data directory, the names of backups have no ID. A folder that the operator has chosen can also have other files.
+    let inside = backup_dir.filter(|dir| dir.starts_with(data_dir) && found.iter().all(|path| path != dir));
+    let entries = inside.and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
+    found.extend(
+        entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(EXTENSION)).map(|entry| entry.path()),
+    );
+    found.iter().map(|path| path.display().to_string()).collect()
 }
 
 fn has_store(config: &Config) -> bool {
@@ -32,7 +40,7 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
          or see `raftsman import --help`",
         config.data_dir.display()
     );
-    let traces = traces(&config.data_dir);
+    let traces = traces(&config.data_dir, Some(&config.backups.dir));
     ensure!(
         traces.is_empty(),
         "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
@@ -45,7 +53,7 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
 
 /// Fails if a server has run in this directory. Called when etcd has no objects.
 pub(super) fn check_lost_etcd(data_dir: &Path) -> Result<()> {
-    let traces = traces(data_dir);
+    let traces = traces(data_dir, None);
     ensure!(
         traces.is_empty(),
         "it has no objects, but a server has run in {}: check --etcd-servers, or restore etcd; {}",

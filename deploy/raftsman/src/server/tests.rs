@@ -235,13 +235,23 @@ async fn a_failed_start_with_etcd_keeps_the_settings() {
 
 #[test]
 fn no_empty_cluster_begins_beside_pods_backups_or_a_standalone_store() {
-    let is_rejected = ["node/pods/uid", "backups/a.backup", "identity.json", "images/a.tar"].map(|name| {
+    let names = [
+        "node/pods/uid",
+        "backups/a.backup",
+        "daily/a.backup",
+        "backup-id",
+        "identity.json",
+        "images/a.tar",
+        "daily/README",
+    ];
+    let is_rejected = names.map(|name| {
         let folder = tempfile::tempdir().unwrap();
-        let (config, path) = (config(folder.path()), folder.path().join(name));
+        let (mut config, path) = (config(folder.path()), folder.path().join(name));
+        config.backups.dir = folder.path().join("daily");
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         super::check_lost_store(&config).expect("empty folders are allowed");
         std::fs::write(path, "").unwrap();
         super::check_lost_store(&config).is_err()
     });
-    assert_eq!(is_rejected, [true, true, true, false]);
+    assert_eq!(is_rejected, [true, true, true, true, true, false, false]);
 }
