@@ -10,9 +10,7 @@ use api_machinery::meta;
 use api_machinery::names::SUBDOMAIN_BYTES_MAX;
 use api_machinery::status::Status;
 use api_machinery::value::items_at;
-use api_storage::{
-    Change, EncodingKey, FairSemaphore, Preconditions, ReadRevision, ResourceStore, StorageError, Stored,
-};
+use api_storage::{Change, EncodingKey, FairSemaphore, ReadRevision, ResourceStore, StorageError, Stored};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -132,6 +130,20 @@ impl LiveObjects {
             remember(&self.gone, uid.into());
         }
         Ok(found)
+    }
+
+    /// Writes the label [`LAST_USED`]. Without a turn, skips a Secret that has become large meanwhile; the next use records it.
+    async fn record_use(&self, namespace: &str, secret: &str, today: Date, has_turn: bool) -> Result<(), StorageError> {
+        let mut edit = self.secrets.edit(Some(namespace), secret).await?;
+        while !is_use_recorded(edit.current(), today) && (has_turn || !is_large(edit.current())) {
+            let mut value = edit.current().decode()?;
+            meta::set_label(&mut value, LAST_USED, &today.to_string());
+            let fields = self.secret_strategy.fields(&value);
+            if edit.write(Change::Write { value, fields }, None).await?.is_some() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -297,17 +309,7 @@ impl Objects for LiveObjects {
         }
         let _turn = if needs_turn { Some(take_turn(&self.store_turns, namespace).await?) } else { None };
         let _permit = self.legacy_reads.acquire_for(namespace).await.map_err(|error| error.to_string())?;
-        let preconditions = Preconditions::default();
-        let update =
-            self.secrets.guaranteed_update(Some(namespace), secret, &preconditions, None, |current, mut value| {
-                if is_use_recorded(current, today) {
-                    return Ok::<_, std::convert::Infallible>(Change::Nothing);
-                }
-                meta::set_label(&mut value, LAST_USED, &today.to_string());
-                let fields = self.secret_strategy.fields(&value);
-                Ok(Change::Write { value, fields })
-            });
-        update.await.map(drop).map_err(|error| error.to_string())
+        self.record_use(namespace, secret, today, needs_turn).await.map_err(|error| error.to_string())
     }
 }
 
@@ -478,5 +480,29 @@ mod tests {
         let mut update = objects.token_used("n", "a", Date::constant(2026, 1, 1));
         assert!(futures::poll!(&mut check).is_pending() && futures::poll!(&mut update).is_pending());
         assert_eq!((Arc::strong_count(&stored), objects.legacy_reads.available_permits()), (references, READS_MAX));
+    }
+
+    #[tokio::test]
+    async fn a_secret_that_grows_while_its_update_waits_is_not_decoded_without_a_turn() {
+        let (objects, tokens) = with_account().await;
+        add_token(&objects, &tokens, "a", "").await;
+        objects.secrets.catch_up().await.unwrap();
+        let permits = objects.legacy_reads.try_acquire_many(READS_MAX as u32).unwrap();
+        let today = Date::constant(2026, 1, 1);
+        let mut update = objects.token_used("n", "a", today);
+        assert!(futures::poll!(&mut update).is_pending());
+
+        let mut edit = objects.secrets.edit(Some("n"), "a").await.unwrap();
+        let mut value = edit.current().decode().unwrap();
+        value["data"]["padding"] = "x".repeat(40_000).into();
+        edit.write(Change::Write { value, fields: Default::default() }, None).await.unwrap().unwrap();
+        drop(permits);
+        assert_eq!(update.await, Ok(()));
+        let is_recorded = async || is_use_recorded(&get(&objects.secrets, Some("n"), "a").await.unwrap(), today);
+        assert!(!is_recorded().await);
+
+        objects.secrets.catch_up().await.unwrap();
+        assert_eq!(objects.token_used("n", "a", today).await, Ok(()));
+        assert!(is_recorded().await, "the next use takes a turn");
     }
 }
