@@ -202,9 +202,8 @@ impl Binding {
     async fn params<'a>(&self, kind: &'a Kind, request: &Request<'_>, object: &Value) -> Result<Vec<Param<'a>>, Error> {
         let stored_as =
             kind.strategy.form().and_then(|form| request.registry.kinds().stored(form.group, form.resource));
-        // As in kube-apiserver, a request for a Namespace is in that namespace.
-        let namespace = if request.is_for_namespace() { request.name(object) } else { request.cx.namespace };
-        let (store, options) = (stored_as.unwrap_or(kind).store()?, self.list_options(kind, namespace)?);
+        let store = stored_as.unwrap_or(kind).store()?;
+        let options = self.list_options(kind, request.namespace_name(request.name(object)))?;
         let (namespace, name) = (options.namespace.clone(), str_or_empty(&self.param_ref, &["name"]));
         let mut listed = store.list(options).await.map(|page| page.items);
         // The cache may not have a parameter that was just created. kube-apiserver also reads only a named one again.

@@ -83,6 +83,11 @@ impl<'a> Request<'a> {
         self.kind.key() == ("", "namespaces")
     }
 
+    /// The namespace of the request for the object `name`. As in kube-apiserver, that of a Namespace is its own name.
+    pub(super) fn namespace_name<'n>(&'n self, name: &'n str) -> &'n str {
+        if self.is_for_namespace() { name } else { self.cx.namespace }
+    }
+
     /// The Namespace of the object; `None` for a cluster-scoped one.
     pub(super) async fn namespace(&self) -> Result<Option<Arc<Stored>>, Status> {
         match self.cx.namespace {

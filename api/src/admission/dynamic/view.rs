@@ -57,7 +57,7 @@ impl<'a> View<'a> {
             "requestResource": resource(request.requested),
             "requestSubResource": request.subresource(),
             "name": name,
-            "namespace": if request.is_for_namespace() { name } else { request.cx.namespace },
+            "namespace": request.namespace_name(name),
             "operation": request.operation.name(),
             "userInfo": user_info(request.cx.user),
             "dryRun": request.cx.dry_run,

@@ -80,16 +80,20 @@ impl NodeAuthorizer {
         if !is_complete {
             self.pods.collect(node, Collect::NewAndChanged).await;
         }
-        let mut budget = Budget::default();
         let is_secret = (attributes.group, attributes.resource) == ("", "secrets");
-        let is_needed = is_secret && self.volumes_need_secret(node, attributes, &mut budget);
-        if is_complete && !is_needed && !budget.has_skipped() {
-            return false;
+        let may_be_for_volume = is_secret && self.decode_claims(node, attributes).await;
+        (!is_complete || may_be_for_volume) && self.authorize(node, attributes).is_ok()
+    }
+
+    /// Decodes the claims whose volumes name the requested Secret. Returns false if it is already certain that the node has none of them.
+    async fn decode_claims(&self, node: &str, attributes: &Attributes<'_>) -> bool {
+        let mut budget = Budget::default();
+        if self.volumes_need_secret(node, attributes, &mut budget) {
+            return true;
         }
-        if !is_needed {
-            self.volumes.decode_skipped(budget).await;
-        }
-        self.authorize(node, attributes).is_ok()
+        let has_skipped = budget.has_skipped();
+        self.volumes.decode_skipped(budget).await;
+        has_skipped
     }
 
     /// True if the volume of one of the node's claims needs the requested Secret.

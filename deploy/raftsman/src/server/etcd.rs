@@ -63,7 +63,7 @@ pub(super) async fn serve(config: &Config, etcd: &EtcdSettings, stages: &Stages)
 
 /// Marks an empty etcd cluster as that of these keys. Returns false if it was so already.
 async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
-    // The marker is no proof of objects: it survives `etcdctl del /registry --prefix`.
+    // Looks for an object, because CLUSTER_KEY remains after `etcdctl del /registry --prefix`.
     let namespace = pb::RangeRequest { key: NAMESPACE_KEY.into(), ..Default::default() };
     if store.range(namespace).await?.kvs.is_empty() {
         check_lost_etcd(data_dir)?;

@@ -107,7 +107,7 @@ impl Volumes {
         if !has_many_claims {
             volumes.extend(claims.places().filter_map(|claim| volume_of(claim, budget)));
         }
-        // A search in all volumes needs only the claims of those that name the secret.
+        // Starting from the volumes avoids most claims: only those whose volume names the secret are decoded.
         if has_many_claims || budget.has_skipped() {
             budget.skipped.clear();
             volumes = self.volumes.cached_in("").into_iter().flatten().collect();
