@@ -29,13 +29,15 @@ pub(crate) use log::Log;
 pub use log::{Config as LogConfig, Format, Mode};
 use objects::Budget;
 pub use policy::Policy;
-pub(crate) use record::{Ending, Record, WithoutObject};
+pub(crate) use record::{Ending, OfExtension, Record};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-/// Time in which waiting copies are still converted at shutdown. It must be well below the time that the server waits for the log.
+/// Time in which requests can still end at shutdown, and waiting copies are converted. It must be well below the time that the server
+/// waits for the log.
 const CLOSING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The policy, and the log that the events go to.
@@ -51,6 +53,8 @@ pub struct Audit {
     /// Lets one long copy at a time be converted to JSON, and users take turns. `copies` limits the queue.
     conversions: FairSemaphore,
     closing: CancellationToken,
+    /// Each [`Record`] has a token.
+    records: TaskTracker,
 }
 
 /// A request as it arrived.
@@ -72,6 +76,7 @@ impl Audit {
             copies: Arc::default(),
             conversions: FairSemaphore::new(1),
             closing: CancellationToken::new(),
+            records: TaskTracker::new(),
         }
     }
 
@@ -91,6 +96,9 @@ impl Audit {
     /// Writes what is left and closes the log. Later events are lost.
     pub(crate) async fn close(&self) {
         self.closing.cancel();
+        // HTTP/2 streams have tasks of their own, which end shortly after their connection.
+        self.records.close();
+        let _ = tokio::time::timeout(CLOSING_WAIT_MAX, self.records.wait()).await;
         self.log.close().await;
     }
 

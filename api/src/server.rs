@@ -41,10 +41,11 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use local::LocalService;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -109,6 +110,8 @@ pub struct Handle {
     addresses: Arc<[SocketAddr]>,
     tasks: TaskTracker,
     delay: Duration,
+    /// Set by the first call of [`Self::drain`].
+    drain_deadline: Arc<OnceLock<Instant>>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -232,8 +235,19 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let client_ca = Arc::new(ClientCa::new(client_ca));
     let (tasks, delay) = (TaskTracker::new(), config.shutdown_delay);
     let connections = Arc::new(Connections::default());
-    let handle =
-        Handle { app, tls, connections, client_ca, front_proxy, front_proxy_ca, kubelets, addresses, tasks, delay };
+    let handle = Handle {
+        app,
+        tls,
+        connections,
+        client_ca,
+        front_proxy,
+        front_proxy_ca,
+        kubelets,
+        addresses,
+        tasks,
+        delay,
+        drain_deadline: Arc::default(),
+    };
     let stop = handle.app.stop.clone();
     supervisor.spawn(POLICY, async move { policy.run(stop).await });
     supervisor.spawn(BLOCKED, blocked.run(Arc::clone(&handle.app.registry), handle.app.stop.clone()));
@@ -382,7 +396,7 @@ impl Handle {
     }
 
     /// Stops the server: `/readyz` fails, the configured delay passes, sockets close, watches end, and running requests
-    /// complete (for at most [`DRAIN_SECONDS_MAX`]).
+    /// complete. [`DRAIN_SECONDS_MAX`] after the first call, the remaining connections are closed.
     pub async fn drain(&self) {
         if self.app.shutdown.begin() {
             tracing::info!(delay_seconds = self.delay.as_secs(), "shutting down: readiness now fails");
@@ -396,8 +410,11 @@ impl Handle {
             self.tasks.wait().await;
             self.app.writes.wait().await;
         };
-        if tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), finished).await.is_err() {
+        let deadline = *self.drain_deadline.get_or_init(|| Instant::now() + Duration::from_secs(DRAIN_SECONDS_MAX));
+        if tokio::time::timeout_at(deadline, finished).await.is_err() {
             tracing::warn!(connections = self.tasks.len(), "timed out waiting for running requests");
+            // Their requests write their last audit events when they end.
+            self.connections.close_peers(|_| true);
         }
     }
 }

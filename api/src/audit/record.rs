@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// Annotation of events whose object is missing because it was too large or could not be decoded.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
@@ -45,6 +46,8 @@ pub(crate) struct Record {
     is_admitted: AtomicBool,
     /// True for the renewal of a Lease, which waits only for an event whose loss would fail it.
     is_renewal: bool,
+    /// Makes [`Audit::close`] wait for the last event.
+    _unfinished: TaskTrackerToken,
 }
 
 impl Record {
@@ -52,7 +55,8 @@ impl Record {
         let last = Mutex::new(Some(Stage::ResponseComplete));
         let (event, memory) = (Arc::new(Mutex::new(event)), Mutex::new(None));
         let (is_left_to_task, is_admitted) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { audit, settings, event, memory, last, ended: OnceLock::new(), is_left_to_task, is_admitted, is_renewal }
+        let (ended, _unfinished) = (OnceLock::new(), audit.records.token());
+        Self { audit, settings, event, memory, last, ended, is_left_to_task, is_admitted, is_renewal, _unfinished }
     }
 
     /// Writes the event of the stage RequestReceived.
@@ -123,16 +127,18 @@ impl Record {
 
     /// As [`Self::request_object`], for a body that does not name the target of the request, such as DeleteOptions.
     pub(crate) fn request_options(&self, complete: impl FnOnce() -> Value) -> Result<(), Status> {
-        if self.has_objects() { self.request_json(codec::encode_with_splice_point(&complete()).0) } else { Ok(()) }
+        if !self.has_objects() {
+            return Ok(());
+        }
+        self.request_json(self.cleaned(codec::encode_with_splice_point(&complete()).0))
     }
 
-    /// As [`Self::request_object`], for a patch.
+    /// As [`Self::request_object`], for a patch. As in kube-apiserver, it keeps its managedFields, because it can change them.
     pub(crate) fn patch(&self, json: impl FnOnce() -> Bytes) -> Result<(), Status> {
         if self.has_objects() { self.request_json(json()) } else { Ok(()) }
     }
 
     fn request_json(&self, json: Bytes) -> Result<(), Status> {
-        let json = self.cleaned(json);
         if json.len() > OBJECT_BYTES_MAX {
             return Err(Status::request_entity_too_large("the object is too large for the audit log"));
         }
@@ -200,10 +206,10 @@ impl Record {
         let code = response.status().as_u16();
         let whole = response.body().whole();
         let status = whole.as_ref().and_then(|body| objects::status(response.headers(), body));
+        let is_of_extension = response.extensions().get::<OfExtension>().is_some();
         // Streams have no object, but errors instead of a stream do.
-        let wants_object = self.settings.level == Level::RequestResponse
-            && (!is_long_running || status.is_some())
-            && response.extensions().get::<WithoutObject>().is_none();
+        let wants_object =
+            self.settings.level == Level::RequestResponse && (!is_long_running || status.is_some()) && !is_of_extension;
         let mut status = status.unwrap_or_else(|| Status { status: String::new(), ..Status::failure(code, "", "") });
         status.code = code;
         self.event.lock().set_status(status);
@@ -213,7 +219,9 @@ impl Record {
         if is_long_running {
             self.write(Stage::ResponseStarted, || {}).await;
         }
-        if whole.is_some() {
+        // The response of an extension has no minimum rate, so a client could withhold its event by not reading it.
+        let is_session = is_long_running || response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if whole.is_some() || is_of_extension && !is_session {
             self.finish(Stage::ResponseComplete).await;
             return response;
         }
@@ -276,9 +284,9 @@ impl std::fmt::Debug for Record {
     }
 }
 
-/// Marks a response whose body is not recorded at any level.
+/// Marks the response of an extension API server. Its body is not recorded at any level.
 #[derive(Clone)]
-pub(crate) struct WithoutObject;
+pub(crate) struct OfExtension;
 
 /// Keeps the record of a response that is produced while it is sent.
 pub(crate) struct Ending {

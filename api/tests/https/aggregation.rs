@@ -169,6 +169,20 @@ async fn the_response_of_an_extension_is_not_in_the_audit_log() {
 }
 
 #[tokio::test]
+async fn a_write_to_an_extension_is_audited_even_if_its_response_is_not_read() {
+    const PATH: &str = "/apis/g.io/v1/things/a";
+    let (ca, rules) = (Ca::new("front-proxy"), "[{level: Metadata, omitStages: [RequestReceived]}]");
+    let audited =
+        Audited::configured(rules, Mode::Blocking, |config| config.front_proxy = Some(front_proxy(&ca))).await;
+    let admin = &mut audited.server.admin().await;
+    register(admin, "v1.g.io", backend::start(&audited.server.ca.server(), &ca, extension).await).await;
+    add_service(admin, "v1.g.io").await;
+    let mut sender = slow::connect(&audited.server, Some(&audited.server.admin), 0).await;
+    let unread = sender.send_request(slow::request(Method::DELETE, PATH, slow::whole(""))).await.expect("a response");
+    assert_eq!((unread.status().as_u16(), audited.events(PATH).len()), (200, 1));
+}
+
+#[tokio::test]
 async fn an_extension_gets_no_parameters_that_authorization_has_ignored() {
     let (server, port) = start().await;
     let admin = &mut server.admin().await;

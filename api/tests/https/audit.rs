@@ -1,5 +1,6 @@
 //! The audit log of a complete server. The expected events are those of kube-apiserver for the same requests.
 
+use crate::attacks::slow;
 use crate::client::Connection;
 use crate::{Server, config_map, configured};
 use api::audit::{LogConfig, Mode, Policy};
@@ -9,6 +10,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -38,7 +40,7 @@ impl Audited {
     }
 
     /// The events of requests to a path, without their times and ids.
-    fn events(&self, path: &str) -> Vec<Value> {
+    pub(crate) fn events(&self, path: &str) -> Vec<Value> {
         let text = std::fs::read_to_string(log(self.folder.path())).expect("a log");
         // The last line can still be incomplete.
         let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
@@ -60,7 +62,7 @@ impl Audited {
             if events.len() >= count {
                 return events;
             }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 }
@@ -189,7 +191,7 @@ async fn rejected_and_long_running_requests_are_logged() {
     let events = audited.wait_for("/api/v1/nodes?watch", 3).await;
     assert_eq!(stages(&events)[2], ("ResponseComplete", &json!(200)));
     // The log is closed after the last request.
-    audited.server.supervisor.wait(std::time::Duration::from_secs(10)).await;
+    audited.server.supervisor.wait(Duration::from_secs(10)).await;
 }
 
 #[tokio::test]
@@ -283,4 +285,32 @@ async fn an_event_names_the_constrained_mode_that_allowed_an_impersonation() {
         assert_eq!(admin.ask(Method::GET, path, headers, Vec::new()).await.code, 200);
         assert_eq!(audited.wait_for(path, 2).await[1].get("authenticationMetadata"), want.as_ref());
     }
+}
+
+#[tokio::test]
+async fn a_patch_is_logged_with_its_managed_fields() {
+    let audited = Audited::start("[{level: Request, omitManagedFields: true}]", Mode::Blocking).await;
+    let mut admin = audited.server.admin().await;
+    assert_eq!(send(&mut admin, Method::POST, MAPS, &[], config_map("a")).await, 201);
+    let (path, patch) = (format!("{MAPS}/a"), json!({"metadata": {"managedFields": [{}]}}));
+    let merge = [("content-type", "application/merge-patch+json")];
+    assert_eq!(admin.ask(Method::PATCH, &path, &merge, patch.to_string().into_bytes()).await.code, 200);
+    assert_eq!(audited.events(&path)[1]["requestObject"], patch);
+}
+
+#[tokio::test]
+async fn a_response_that_is_unread_at_the_end_of_a_shutdown_gets_its_last_event() {
+    let audited = Audited::start("[{level: Metadata}]", Mode::Batch).await;
+    let (server, path) = (&audited.server, "/api/v1/namespaces?watch=true");
+    let mut sender = slow::connect(server, Some(&server.admin), 0).await;
+    let _unread = sender.send_request(slow::request(Method::GET, path, slow::whole(""))).await.expect("a response");
+    server.supervisor.shut_down();
+    // Small steps, so that the client responds to pings in time.
+    while !server.supervisor.wait(Duration::from_millis(20)).await.is_empty() {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_millis(500)).await;
+        tokio::time::resume();
+    }
+    let events = audited.events(path);
+    assert_eq!(stages(&events).last(), Some(&("ResponseComplete", &json!(200))));
 }

@@ -109,4 +109,11 @@ mod tests {
         assert_eq!(of_client.as_deref(), Some("clients"));
         assert_eq!(of_request.as_deref(), std::thread::current().name());
     }
+
+    #[test]
+    fn systemd_waits_for_all_stages() {
+        let unit = include_str!("../../../packaging/raftsman.service");
+        let seconds = unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec=")?.parse::<u64>().ok());
+        assert!(seconds > Some(3 * STAGE_MAX.as_secs() + api::server::DRAIN_SECONDS_MAX), "{seconds:?}");
+    }
 }
