@@ -18,6 +18,7 @@ use ::http::request::Parts;
 use ::http::{HeaderMap, Response};
 use api_machinery::machines;
 use api_machinery::status::Status;
+use api_storage::OwnerQueues;
 use api_streams::Io;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -44,6 +45,10 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
 const REPLACEMENT_MAX: Duration = Duration::from_secs(3);
 /// Time in which the target must accept the last bytes of a caller that is gone. The limits per user no longer count the connection.
 const ABANDONED_MAX: Duration = Duration::from_secs(30);
+/// Such connections of one owner, to all nodes. Their buffers count as memory of the machines, not of the owner.
+const ABANDONED_PER_OWNER_MAX: usize = 32;
+/// Replaces [`ABANDONED_MAX`] for further connections.
+const ABANDONED_MIN: Duration = Duration::from_secs(1);
 /// Age at which a spare connection is replaced. Credentials are checked only when it is opened, and can expire.
 const SPARE_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,7 +61,14 @@ const BUFFER_BYTES: usize = 32 * 1024;
 
 /// The tunnels of all agents to this server, by node.
 #[derive(Debug, Default)]
-pub(crate) struct Tunnels(Mutex<HashMap<String, Arc<Agent>>>);
+pub(crate) struct Tunnels {
+    agents: Mutex<HashMap<String, Arc<Agent>>>,
+    abandoned: Arc<Abandoned>,
+}
+
+/// Counts the connections that outlast their callers, by owner.
+#[derive(Debug, Default)]
+struct Abandoned(OwnerQueues<ABANDONED_PER_OWNER_MAX, ABANDONED_PER_OWNER_MAX>);
 
 #[derive(Debug)]
 struct Agent {
@@ -69,10 +81,17 @@ struct Agent {
     spares: Arc<()>,
     /// The last use of a spare connection.
     used_at: Mutex<Option<Instant>>,
+    abandoned: Arc<Abandoned>,
 }
 
-/// The target, the receiver of the connection or of the agent's error, and the turn of the owner.
-type Order = (String, oneshot::Sender<io::Result<Io>>, OwnedSemaphorePermit);
+/// A request for a connection.
+struct Order {
+    owner: String,
+    target: String,
+    /// Receives the connection or the agent's error.
+    caller: oneshot::Sender<io::Result<Io>>,
+    turn: OwnedSemaphorePermit,
+}
 
 impl Tunnels {
     /// Takes over the connection of an authorized request for [`PATH`].
@@ -92,18 +111,18 @@ impl Tunnels {
     /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook or an
     /// extension API server.
     pub(crate) async fn dial(&self, owner: &str, node: &str, target: String) -> Option<io::Result<Io>> {
-        let agent = self.0.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
-        let (sender, connection) = oneshot::channel();
+        let agent = self.agents.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
+        let (caller, connection) = oneshot::channel();
         let dialed = async {
             let turn = agent.turns.take_by_key(owner, Duration::MAX).await.ok()?;
-            agent.orders.send((target, sender, turn)).await.ok()?;
+            agent.orders.send(Order { owner: owner.to_owned(), target, caller, turn }).await.ok()?;
             connection.await.ok()
         };
         timeout(DIAL_TIMEOUT, dialed).await.ok()?
     }
 
     fn register(&self, node: &str) -> Arc<Agent> {
-        let mut agents = self.0.lock();
+        let mut agents = self.agents.lock();
         if !agents.contains_key(node) {
             agents.retain(|_, agent| agent.is_present() || Arc::strong_count(agent) > 1);
         }
@@ -115,6 +134,7 @@ impl Tunnels {
                 waiting: waiting.into(),
                 spares: Arc::default(),
                 used_at: Mutex::default(),
+                abandoned: Arc::clone(&self.abandoned),
             })
         }))
     }
@@ -130,7 +150,7 @@ impl Agent {
         // Input would otherwise count as an incomplete request of the machine, and the memory limit would close the tunnels of all users.
         let mut tunnel: Io = Box::new(InspectReader::new(tunnel, move |input| usage.consumed(input.len())));
         let (spare, expires_at) = (Arc::clone(&self.spares), Instant::now() + SPARE_AGE_MAX);
-        let (target, mut caller, turn) = loop {
+        let Order { owner, target, mut caller, turn } = loop {
             tokio::select! {
                 biased;
                 // The agent sends nothing by itself, so this is the end of the connection.
@@ -140,7 +160,7 @@ impl Agent {
                     *self.used_at.lock() = Some(Instant::now());
                     return write_line(&mut tunnel, KUBELET).await;
                 }
-                Some(order) = async { self.waiting.lock().await.recv().await } => if !order.1.is_closed() { break order },
+                Some(order) = async { self.waiting.lock().await.recv().await } => if !order.caller.is_closed() { break order },
                 () = tokio::time::sleep(HEARTBEAT_INTERVAL) => {
                     write_line(&mut tunnel, "").await?;
                     read_line(&mut tunnel).await?;
@@ -170,7 +190,18 @@ impl Agent {
         })))));
         tokio::select! {
             ended = api_streams::splice(Box::new(own), tunnel) => ended,
-            () = abandoned.cancelled().then(|()| tokio::time::sleep(ABANDONED_MAX)) => Err(io::ErrorKind::TimedOut.into()),
+            () = abandoned.cancelled().then(|()| self.abandoned.wait(&owner)) => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+impl Abandoned {
+    /// Waits until a connection of this owner must end, whose caller is gone.
+    async fn wait(&self, owner: &str) {
+        // Most connections end in this time, and are never counted.
+        tokio::time::sleep(ABANDONED_MIN).await;
+        if let Some(_counted) = self.0.join(owner) {
+            tokio::time::sleep(ABANDONED_MAX - ABANDONED_MIN).await;
         }
     }
 }
@@ -287,7 +318,7 @@ mod tests {
             let tunnels = Tunnels::default();
             // The upgrade itself fails, because the request has no connection.
             drop(tunnels.accept(&UserInfo::new("raftsman:machine:a", [group]), Arc::default(), &request));
-            assert_eq!(tunnels.0.lock().contains_key("a"), is_registered, "{group}");
+            assert_eq!(tunnels.agents.lock().contains_key("a"), is_registered, "{group}");
         }
     }
 
@@ -334,5 +365,29 @@ mod tests {
         };
         timeout(Duration::from_secs(7200), async { tokio::join!(served, responded) }).await.unwrap().0.unwrap();
         assert!(tunnels.register("a").is_present(), "dials wait for the next connection");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_some_stalled_connections_of_a_user_outlast_their_callers() {
+        let (tunnels, began) = (&Tunnels::default(), Instant::now());
+        let outlasts = async |(node, owner): (usize, &str)| {
+            let (node, (server, agent)) = (node.to_string(), tokio::io::duplex(1024));
+            let (served, mut agent) =
+                (tunnels.register(&node).serve(Box::new(server), Arc::default()), Box::new(agent) as Io);
+            let called = async {
+                let mut connection = tunnels.dial(owner, &node, KUBELET.to_owned()).await.unwrap().unwrap();
+                connection.write_all(&[0; 4096]).await.unwrap();
+            };
+            let accepted = async {
+                read_line(&mut agent).await.unwrap();
+                write_line(&mut agent, "").await.unwrap();
+            };
+            assert!(tokio::join!(served, accepted, called).0.is_err());
+            began.elapsed() == ABANDONED_MAX
+        };
+        let owners = ["busy"; 100].into_iter().chain(["other"]);
+        let mut results = futures::future::join_all(owners.enumerate().map(outlasts)).await;
+        assert_eq!(results.pop(), Some(true));
+        assert_eq!(results.into_iter().filter(|outlasted| *outlasted).count(), ABANDONED_PER_OWNER_MAX);
     }
 }
