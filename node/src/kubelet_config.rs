@@ -202,7 +202,7 @@ fn restrictions(fields: &mut Fields) -> Result<Restrictions, String> {
         Some(_) => return Err("authentication: webhook.enabled must be true or false".to_owned()),
     };
     let rejects_debugging = fields.take::<bool>("enableDebuggingHandlers")? == Some(false);
-    Ok(Restrictions { rejects_tokens, rejects_debugging })
+    Ok(Restrictions { rejects_tokens, rejects_debugging, ..Restrictions::default() })
 }
 
 fn reserved(fields: &mut Fields) -> Result<Reserved, String> {

@@ -47,6 +47,13 @@ impl Options {
         });
     }
 
+    /// Makes the server ask the API server about the group of Raftsman's servers, as about any other. For nodes of other clusters.
+    pub fn review_kubelet_clients(&mut self) {
+        if let Some(real) = &mut self.real {
+            Arc::make_mut(&mut real.kubelet).restrictions.reviews_kubelet_clients = true;
+        }
+    }
+
     /// Makes the server listen on the `address` of the KubeletConfiguration, unless `--bind-address` names a single address.
     pub fn use_kubelet_address(&mut self, bind_address: Option<IpAddr>) {
         if let Some(address) = self.real.as_ref().and_then(|real| real.kubelet.listen_address(bind_address))

@@ -95,11 +95,13 @@ pub async fn start(
         .merge(statistics);
     let listener = Arc::new(listener);
     let router = router.layer(axum::middleware::from_fn_with_state(access, access::guard));
-    tasks::spawn(supervisor, SERVER, move || accept(Arc::clone(&listener), Arc::clone(&certificates), router.clone()));
+    tasks::spawn(supervisor, SERVER, move || {
+        accept(Arc::clone(&listener), Arc::clone(&certificates), restrictions, router.clone())
+    });
     Ok(address)
 }
 
-async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router: Router) {
+async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, restrictions: Restrictions, router: Router) {
     let mut connections = JoinSet::new();
     // Oldest first.
     let mut open: VecDeque<(AbortHandle, Arc<Caller>)> = VecDeque::new();
@@ -123,7 +125,7 @@ async fn accept(listener: Arc<TcpListener>, certificates: Arc<Reloading>, router
         // The agent's tunnel and an API server on this machine connect from the address that they dial.
         let is_known = known.contains(&peer.ip()) || stream.local_addr().is_ok_and(|own| own.ip() == peer.ip());
         let caller = Arc::new(Caller { address: Some(peer.ip()), is_known, ..Caller::default() });
-        let served = serve(stream, Arc::clone(&certificates), router.clone(), Arc::clone(&caller));
+        let served = serve(stream, Arc::clone(&certificates), restrictions, router.clone(), Arc::clone(&caller));
         open.push_back((connections.spawn(served), caller));
         while let Some(at) = least_needed(open.iter().map(|(_, caller)| &**caller), CONNECTIONS_MAX) {
             open.remove(at).iter().for_each(|(task, _)| task.abort());
@@ -185,13 +187,21 @@ fn least_needed<'a>(callers: impl Iterator<Item = &'a Caller> + Clone, max: usiz
 }
 
 /// Serves one connection.
-async fn serve(stream: TcpStream, certificates: Arc<Reloading>, router: Router, caller: Arc<Caller>) {
+async fn serve(
+    stream: TcpStream,
+    certificates: Arc<Reloading>,
+    restrictions: Restrictions,
+    router: Router,
+    caller: Arc<Caller>,
+) {
     let Ok(()) = api_streams::configure(&stream) else { return };
     let Some(acceptor) = certificates.load().await else { return };
     let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     if let Ok(subject) = acceptor.subject(&chain) {
-        caller.is_allowed.store(caller.subject.get_or_init(|| subject).is_administrator(), Ordering::Relaxed);
+        caller
+            .is_allowed
+            .store(caller.subject.get_or_init(|| subject).is_administrator(restrictions), Ordering::Relaxed);
     }
     let service = TowerToHyperService::new(router.layer(Extension(Arc::clone(&caller))));
     let (stream, backlog) = daemon::backlog::track(Bounded::new(stream));
@@ -262,7 +272,7 @@ mod tests {
         };
         tokio::select! {
             () = clients => {}
-            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
         }
     }
 
@@ -297,7 +307,7 @@ mod tests {
         };
         tokio::select! {
             () = clients => {}
-            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
         }
     }
 
@@ -314,7 +324,7 @@ mod tests {
         };
         tokio::select! {
             () = client => {}
-            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
         }
     }
 
@@ -366,7 +376,7 @@ mod tests {
         };
         tokio::select! {
             () = clients => {}
-            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
         }
     }
 
@@ -393,7 +403,7 @@ mod tests {
         };
         tokio::select! {
             () = client => {}
-            () = accept(Arc::new(listener), certificates, Router::new()) => unreachable!("it accepts forever"),
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
         }
     }
 
@@ -424,7 +434,7 @@ mod tests {
         let router = Router::new().route("/", get(respond));
         let server = async {
             let (stream, _) = listener.accept().await.unwrap();
-            serve(stream, Arc::new(reloading(&authority)), router, Arc::default()).await;
+            serve(stream, Arc::new(reloading(&authority)), Restrictions::default(), router, Arc::default()).await;
         };
         let client = async {
             let caller = authority.leaf("system:masters");

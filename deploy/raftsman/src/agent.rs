@@ -41,7 +41,7 @@ use std::time::Duration;
 
 /// Folder of the agent in the data directory. A running agent has locked it.
 pub(crate) const FOLDER: &str = "agent";
-/// Time for all tasks to end.
+/// Time for all tasks to end, and then for their blocking work.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// Time limit of the agent's own requests.
 const REQUEST_MAX: Duration = Duration::from_secs(20);
@@ -59,7 +59,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let _lock = files::lock(&data_dir.join(FOLDER), || format!("an agent is running on {}", data_dir.display()))?;
     nodes::release_disk_reserve(&config);
     files::write_private(&data_dir.join(backup::SETTINGS_FILE), config.settings_toml.as_bytes())?;
-    runtimes::one()?.block_on(async {
+    let work = async {
         let supervisor = Supervisor::new();
         let outcome = tokio::select! {
             signal = signals::shut_down_on_signal(&supervisor) => signal.context("cannot handle signals"),
@@ -74,7 +74,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             Some(failure) => bail!(failure),
             None => outcome,
         }
-    })
+    };
+    runtimes::run_and_stop(work, STOP_MAX)
 }
 
 async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervisor: &Supervisor) -> Result<()> {
@@ -128,6 +129,9 @@ async fn start(cluster: &Cluster, given: &Settings, mut config: Config, supervis
     // Raftsman and kubeadm have one CA for servers and clients. The file in kubeadm's settings exists only after `kubeadm join`.
     if matches!(cluster, Cluster::Other { .. }) {
         options.use_client_ca_file();
+    }
+    if !is_raftsman {
+        options.review_kubelet_clients();
     }
     options.use_kubelet_address(given.bind_address);
     if is_raftsman && let Some(server) = &options.server {

@@ -70,6 +70,14 @@ pub(crate) fn one() -> Result<Runtime> {
     start(&mut Builder::new_multi_thread())
 }
 
+/// Runs `work` on [`one`] runtime. Then waits at most `limit` for its threads, because they can hang in a volume.
+pub(crate) fn run_and_stop(work: impl Future<Output = Result<()>>, limit: Duration) -> Result<()> {
+    let runtime = one()?;
+    let outcome = runtime.block_on(work);
+    runtime.shutdown_timeout(limit);
+    outcome
+}
+
 /// The threads of the API server's clients in this process. A runtime runs its tasks in order, so on that of requests the thousands
 /// of tasks of a rollout would delay each step of other requests. The kernel reports CPU times under the names of the threads.
 pub(crate) struct ClientThreads {
@@ -139,6 +147,21 @@ mod tests {
         });
         stop(clients, runtimes, Duration::ZERO);
         assert!(jobs.iter().all(|(job, _)| !job.is_finished()));
+    }
+
+    #[test]
+    fn an_agent_stops_although_blocking_work_hangs() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel::<()>(0);
+        let mut job = None;
+        let work = async {
+            job = Some(tokio::task::spawn_blocking(
+                move || while receiver.recv_timeout(Duration::from_secs(30)).is_ok() {},
+            ));
+            // Returns when the job has started.
+            Ok(sender.send(())?)
+        };
+        run_and_stop(work, Duration::ZERO).unwrap();
+        assert!(!job.unwrap().is_finished());
     }
 
     #[test]

@@ -33,6 +33,8 @@ const RESULTS_MAX: usize = 1024;
 /// Concurrent reviews of each kind; further ones wait. Each client address has one at a time, because a stranger can send
 /// tokens whose review takes a second.
 const REVIEWS_MAX: usize = 4;
+/// The part of them for one IPv6 /64, in which a stranger has any number of addresses.
+const NETWORK_REVIEWS_MAX: usize = REVIEWS_MAX / 2;
 /// Time limit of a review, including the wait. A cancelled one continues for at most this time after it was sent.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 /// Longer tokens are rejected without a review.
@@ -52,18 +54,21 @@ pub struct Subject {
 
 impl Subject {
     /// True if the client has full access to this node. API servers have it, so that reviews for other clients cannot delay them.
-    pub(super) fn is_administrator(&self) -> bool {
-        self.groups.iter().any(|group| group == ADMINISTRATORS || group == KUBELET_CLIENTS)
+    pub(super) fn is_administrator(&self, restrictions: Restrictions) -> bool {
+        let is_in = |wanted: &str| self.groups.iter().any(|group| group == wanted);
+        is_in(ADMINISTRATORS) || is_in(KUBELET_CLIENTS) && !restrictions.reviews_kubelet_clients
     }
 }
 
-/// Parts of the server that the KubeletConfiguration disables.
+/// Parts of the server that are disabled, mostly by the KubeletConfiguration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Restrictions {
     /// `authentication.webhook.enabled: false`.
     pub rejects_tokens: bool,
     /// `enableDebuggingHandlers: false`. It also applies to administrators.
     pub rejects_debugging: bool,
+    /// True if [`KUBELET_CLIENTS`] need reviews, too. kube-apiserver accepts signing requests for that group.
+    pub reviews_kubelet_clients: bool,
 }
 
 pub(super) struct Access {
@@ -95,7 +100,8 @@ impl Access {
             verdict,
             running: Arc::new(Semaphore::new(REVIEWS_MAX)),
             finisher: Finisher::default(),
-            queues: Mutex::default(),
+            by_address: Queues::default(),
+            by_network: Queues::default(),
             results: Mutex::default(),
         };
         Self {
@@ -119,7 +125,7 @@ impl Access {
 
     async fn authorize(&self, subject: Option<&Subject>, head: &Parts) -> Result<(), Failure> {
         let user = match subject {
-            Some(subject) if subject.is_administrator() => return Ok(()),
+            Some(subject) if subject.is_administrator(self.restrictions) => return Ok(()),
             Some(subject) => json!({"username": subject.name, "uid": subject.uid, "groups": subject.groups,
                 "extra": {"authentication.kubernetes.io/credential-id": [subject.credential_id]}}),
             None => {
@@ -193,10 +199,23 @@ struct Reviews {
     running: Arc<Semaphore>,
     /// The API server completes a review even if its client disconnects.
     finisher: Finisher,
-    /// By the whole address, because the pods of a node share an IPv6 network. The limit of connections bounds their number.
-    queues: Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>,
+    /// The pods of a node share an IPv6 network, so its addresses take turns, too.
+    by_address: Queues<1>,
+    by_network: Queues<NETWORK_REVIEWS_MAX>,
     /// By the hash of the request.
     results: Mutex<HashMap<[u8; 32], Outcome>>,
+}
+
+/// A semaphore per client. The limit of connections bounds their number.
+#[derive(Default)]
+struct Queues<const PERMITS: usize>(Mutex<HashMap<Option<IpAddr>, Arc<Semaphore>>>);
+
+impl<const PERMITS: usize> Queues<PERMITS> {
+    fn of(&self, client: Option<IpAddr>) -> Arc<Semaphore> {
+        let mut queues = self.0.lock();
+        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        Arc::clone(queues.entry(client).or_insert_with(|| Arc::new(Semaphore::new(PERMITS))))
+    }
 }
 
 struct Outcome {
@@ -233,19 +252,14 @@ impl Reviews {
         Ok(accepted)
     }
 
-    fn queue(&self, address: Option<IpAddr>) -> Arc<Semaphore> {
-        let mut queues = self.queues.lock();
-        queues.retain(|_, queue| Arc::strong_count(queue) > 1);
-        Arc::clone(queues.entry(address).or_insert_with(|| Arc::new(Semaphore::new(1))))
-    }
-
     async fn post(&self, address: Option<IpAddr>, body: Vec<u8>) -> kube::Result<Value> {
-        let turn = self.queue(address).acquire_owned().await;
+        let of_address = self.by_address.of(address).acquire_owned().await;
+        let of_network = self.by_network.of(address.map(daemon::addresses::network)).acquire_owned().await;
         let running = Arc::clone(&self.running).acquire_owned().await;
         let request = Request::post(self.path).header(header::CONTENT_TYPE, "application/json").body(body);
         let (client, request) = (self.client.clone(), request.map_err(kube::Error::HttpError)?);
         let call = async move {
-            let _permits = (turn, running);
+            let _permits = (of_address, of_network, running);
             tokio::time::timeout(REVIEW_TIMEOUT, client.request(request)).await
         };
         self.finisher.run(call).await.map_err(|elapsed| kube::Error::Service(elapsed.into()))?
@@ -337,6 +351,30 @@ mod tests {
             assert!(futures::FutureExt::now_or_never(guess).is_none());
         }
         assert_eq!(access.check(None, &valid).await, Ok(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn guessed_tokens_from_one_ipv6_network_do_not_keep_out_other_clients() {
+        let access = Access::new(&api_server(Arc::default()), "n", Restrictions::default());
+        let address = |network: u16, host: u16| Some(IpAddr::from([0xfd00, network, 0, 0, 0, 0, 0, host]));
+        let (guessed, valid) = (json!({"token": "bad"}), json!({"token": "good"}));
+        // They are polled only once, so their reviews do not end.
+        let mut guesses: Vec<_> = (0..64).map(|host| Box::pin(access.tokens.ask(address(1, host), &guessed))).collect();
+        for guess in &mut guesses {
+            assert!(futures::FutureExt::now_or_never(guess).is_none());
+        }
+        assert!(access.tokens.ask(address(2, 1), &valid).await.is_ok_and(|status| status.is_some()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_group_of_kubelet_clients_has_no_privilege_in_another_cluster() {
+        let restrictions = Restrictions { reviews_kubelet_clients: true, ..Restrictions::default() };
+        let access = Access::new(&api_server(Arc::default()), "n", restrictions);
+        let head = Request::post("/exec/a/b/c").body(()).unwrap().into_parts().0;
+        for (group, is_allowed) in [(KUBELET_CLIENTS, false), (ADMINISTRATORS, true)] {
+            let subject = Subject { groups: vec![group.into()], ..Subject::default() };
+            assert_eq!(access.check(Some(&subject), &head).await.is_ok(), is_allowed, "{group}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

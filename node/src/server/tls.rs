@@ -342,7 +342,7 @@ pub(crate) mod tests {
         let serve = async {
             let stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            acceptor.subject(chain).map(|subject| subject.is_administrator())
+            acceptor.subject(chain).map(|subject| subject.is_administrator(Default::default()))
         };
         futures::future::join(connection, serve).await.1
     }
