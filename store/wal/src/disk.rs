@@ -25,7 +25,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Lists the names of the files directly below `dir`, in no particular order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens an existing file for reading and durable writing.
+    /// Opens an existing file for reading and durable writing. Reads return only contents that are on disk.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
     /// Creates a file of `bytes` zeroes whose blocks are allocated and whose contents are on disk.

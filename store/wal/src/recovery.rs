@@ -93,6 +93,8 @@ pub(crate) fn open(options: &Options, environment: Environment) -> Result<Opened
         io::ErrorKind::WouldBlock => OpenError::Locked { dir: dir.clone() },
         _ => io_error("lock", &lock_path)(error),
     })?;
+    // An earlier process may have ended before its renames were durable. A reused segment could then get its old name back.
+    disk.sync_dir(dir).map_err(io_error("sync", dir))?;
 
     let found = find_segments(disk.as_ref(), dir)?;
     let mut replay = Replay::default();

@@ -343,6 +343,32 @@ fn a_purged_segment_that_could_not_be_removed_at_first_does_not_damage_the_log()
 }
 
 #[test]
+fn a_segment_whose_removal_was_not_synced_cannot_come_back_after_a_restart() {
+    use store_wal::disk::Disk;
+    let segments = |disk: &MemoryDisk| {
+        disk.list(std::path::Path::new("/wal")).unwrap().iter().filter(|name| name.ends_with(".wal")).count()
+    };
+    let disk = MemoryDisk::new(1);
+    let (log, _) = open(&disk).unwrap();
+    let append = |record| {
+        log.append(vec![record], |result| result.unwrap());
+        assert!(log.write_queued());
+    };
+    for index in 0..20 {
+        append(Record::Entry { index, term: 1, payload: Bytes::from(vec![7; 1000]) });
+    }
+    // The purge is written and the first segment becomes a spare file, but the sync of the directory fails.
+    disk.inject(disk.operations() + 3, Fault::Error);
+    append(Record::Purge { upto: 7, payload: Bytes::new() });
+    drop(log);
+    let can_come_back = || (0..16).any(|seed| segments(&disk.image(seed)) > segments(&disk));
+    assert!(can_come_back());
+    // This log can write the header of a new segment to the spare file.
+    let _log = open(&disk).unwrap();
+    assert!(!can_come_back());
+}
+
+#[test]
 fn queued_appends_are_written_with_one_write() {
     let disk = MemoryDisk::new(1);
     let (log, _) = open(&disk).unwrap();

@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate};
 
 use super::{Disk, File};
 use crate::buffer::BlockBuffer;
@@ -82,7 +82,11 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(self.open_file(path)?))
+        let file = self.open_file(path)?;
+        // After a failed buffered write, Linux keeps the pages in its cache as if they were on disk. Recovery must not accept them.
+        file.writer.sync_data()?;
+        fadvise(&file.reader, 0, None, Advice::DontNeed)?;
+        Ok(Arc::new(file))
     }
 
     fn create_zeroed(&self, path: &Path, bytes: u64) -> io::Result<Arc<dyn File>> {
@@ -139,4 +143,31 @@ impl File for RealFile {
 fn open_with_flags(path: &Path, flags: OFlags) -> io::Result<fs::File> {
     let flags = i32::try_from(flags.bits()).expect("open flags are ints in the system's interface");
     fs::OpenOptions::new().write(true).custom_flags(flags).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    /// A loop device has a cache of its own, so a change of its image leaves the cache as after a failed write.
+    #[test]
+    fn an_opened_file_is_read_from_the_disk_and_not_from_the_cache() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        image.as_file().write_all_at(&[1; 4096], 0).unwrap();
+        let attached = Command::new("losetup").args(["--find", "--show"]).arg(image.path()).output();
+        let Some(attached) = attached.ok().filter(|output| output.status.success()) else {
+            return eprintln!("skipped: a loop device needs root");
+        };
+        let device = String::from_utf8(attached.stdout).unwrap();
+        let (device, mut byte) = (Path::new(device.trim()), [0]);
+        let cached = fs::File::open(device).unwrap();
+        // The device stays until it is closed.
+        assert!(Command::new("losetup").arg("--detach").arg(device).status().unwrap().success());
+        cached.read_exact_at(&mut byte, 0).unwrap();
+        image.as_file().write_all_at(&[2; 4096], 0).unwrap();
+
+        RealDisk { buffered: true }.open(device).unwrap().read_exact_at(&mut byte, 0).unwrap();
+        assert_eq!(byte, [2]);
+    }
 }
