@@ -58,6 +58,24 @@ fn buckets_of_any_size_are_read_back() {
     }
 }
 
+/// bbolt panics when it rebalances the only child of a branch.
+#[test]
+fn each_branch_has_at_least_two_children() {
+    // A leaf has room for one of these pairs, and a branch for three keys.
+    let pair = |number: u8| (vec![number; 20_000], vec![0; 20_000]);
+    for count in 1..=14 {
+        let pairs: Pairs = (0..count).map(pair).collect();
+        let file = write(&[("key", pairs.clone())]);
+        let mut rest = &file[..];
+        while !rest.is_empty() {
+            let [flags, elements, overflow] = [8, 10, 12].map(|at| u16::from_le_bytes([rest[at], rest[at + 1]]));
+            assert!(flags != super::page::BRANCH || elements >= 2, "{count} leaves");
+            rest = &rest[(1 + usize::from(overflow)) * PAGE_BYTES..];
+        }
+        assert!(read(&open(&file).unwrap(), "key").unwrap() == pairs, "{count} leaves");
+    }
+}
+
 #[test]
 fn a_value_larger_than_a_page_has_overflow_pages() {
     let pairs = numbered(5, 300_000);

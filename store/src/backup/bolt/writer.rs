@@ -151,7 +151,7 @@ impl Tree {
             let written = branch.write_branch(pages)?;
             self.add_child(pages, level + 1, branch.first_key, written)?;
         }
-        self.branches[level].push(&key, &[], (0, key.len() as u32, page));
+        self.branches[level].push_child(&key, page);
         Ok(())
     }
 
@@ -161,8 +161,9 @@ impl Tree {
         let mut root = leaf.write_leaf(pages)?;
         let (mut key, mut level) = (leaf.first_key, 0);
         while level < self.branches.len() {
-            self.add_child(pages, level, key, root)?;
-            let branch = std::mem::take(&mut self.branches[level]);
+            // Even if the branch is full: a new one would have only this child, and bbolt panics when it rebalances that.
+            let mut branch = std::mem::take(&mut self.branches[level]);
+            branch.push_child(&key, root);
             root = branch.write_branch(pages)?;
             (key, level) = (branch.first_key, level + 1);
         }
@@ -183,6 +184,10 @@ impl Node {
         self.elements.push(element);
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
+    }
+
+    fn push_child(&mut self, key: &[u8], page: u64) {
+        self.push(key, &[], (0, key.len() as u32, page));
     }
 
     fn write_leaf<W: Write>(&self, pages: &mut Pages<W>) -> io::Result<u64> {
