@@ -22,6 +22,7 @@ mod range_stream;
 mod services;
 mod snapshot;
 mod status;
+mod stream_end;
 mod tls;
 mod unary;
 mod wakers;

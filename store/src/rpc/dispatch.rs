@@ -3,6 +3,7 @@
 use http::{Request, Response};
 use std::convert::Infallible;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
 
@@ -32,8 +33,8 @@ pub(super) struct Dispatch {
 }
 
 impl Dispatch {
-    pub(super) fn new(store: &Arc<LocalStore>) -> Self {
-        let services = Arc::new(Services { store: Arc::clone(store) });
+    pub(super) fn new(store: &Arc<LocalStore>, stop: &CancellationToken) -> Self {
+        let services = Arc::new(Services { store: Arc::clone(store), stop: stop.clone() });
         macro_rules! limited {
             ($server:ident) => {
                 $server::from_arc(Arc::clone(&services))
@@ -47,7 +48,7 @@ impl Dispatch {
             lease: limited!(LeaseServer),
             cluster: limited!(ClusterServer),
             maintenance: limited!(MaintenanceServer),
-            health: HealthServer::new(Health),
+            health: HealthServer::new(Health { stop: stop.clone() }),
         }
     }
 

@@ -2,8 +2,10 @@
 
 use futures::stream::{self, BoxStream, StreamExt};
 use std::future::{pending, ready};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use super::stream_end::until_stopped;
 use proto::health_check_response::ServingStatus;
 use proto::{HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse, health_server};
 
@@ -16,7 +18,9 @@ pub(super) mod proto {
 const ALL_SERVICES: &str = "";
 
 /// Reports that the server serves.
-pub(super) struct Health;
+pub(super) struct Health {
+    pub(super) stop: CancellationToken,
+}
 
 fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status as i32 }
@@ -45,6 +49,6 @@ impl health_server::Health for Health {
             _ => ServingStatus::ServiceUnknown,
         };
         let first = stream::once(ready(Ok(response(status))));
-        Ok(Response::new(first.chain(stream::once(pending())).boxed()))
+        Ok(Response::new(until_stopped(first.chain(stream::once(pending())), &self.stop)))
     }
 }

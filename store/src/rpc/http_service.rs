@@ -8,6 +8,7 @@ use http::{HeaderMap, Request, Response, Uri, Version, header};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -32,8 +33,8 @@ pub(super) struct HttpService {
 
 impl HttpService {
     /// Serves the pages and etcd's API.
-    pub(super) fn new(store: &Arc<LocalStore>) -> Self {
-        Self { store: Arc::clone(store), dispatch: Some(Dispatch::new(store)) }
+    pub(super) fn new(store: &Arc<LocalStore>, stop: &CancellationToken) -> Self {
+        Self { store: Arc::clone(store), dispatch: Some(Dispatch::new(store, stop)) }
     }
 
     /// Serves only the pages.

@@ -73,7 +73,7 @@ pub(crate) fn serve_clients(
     supervisor: &Supervisor,
 ) {
     for listener in listeners {
-        let service = HttpService::new(store);
+        let service = HttpService::new(store, supervisor.token());
         let listener =
             Listener { listener, tls: tls.cloned(), protocols: Protocols::Http1AndHttp2, limits: store.connections() };
         listener.serve(CLIENTS, supervisor, None, service);

@@ -1,16 +1,17 @@
 //! etcd's gRPC services, except the watch stream.
 
-use futures::{FutureExt, Stream, StreamExt};
-use std::future::ready;
+use futures::{Stream, StreamExt};
 use std::pin::Pin;
 use std::sync::Arc;
 use store_client::{Error, Store};
 use store_types::etcdserverpb as pb;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::headers::REQUIRE_LEADER;
 use super::proto::{kv_server, lease_server, maintenance_server};
 use super::status::{proposal_status, status, too_large};
+use super::stream_end::{until, until_stopped};
 use super::{range_stream, snapshot};
 use crate::local_store::LocalStore;
 
@@ -18,6 +19,8 @@ use crate::local_store::LocalStore;
 #[derive(Clone)]
 pub(super) struct Services {
     pub(super) store: Arc<LocalStore>,
+    /// Cancelled when the member stops.
+    pub(super) stop: CancellationToken,
 }
 
 pub(super) type GrpcResult<T> = Result<Response<T>, Status>;
@@ -105,12 +108,11 @@ impl lease_server::Lease for Services {
             let store = Arc::clone(&store);
             async move { store.lease_keep_alive(request.map_err(too_large)?).await.map_err(status) }
         });
-        let Some(lost) = lost else { return Ok(Response::new(Box::pin(replies))) };
-        // Ends with the client's requests, or with the error when the leader is lost.
-        let replies = replies.map(Some).chain(futures::stream::once(ready(None)));
-        let cut_off = futures::stream::once(lost.map(|()| Some(Err(status(Error::NO_LEADER)))));
-        let replies = futures::stream::select(replies, cut_off).take_while(|reply| ready(reply.is_some()));
-        Ok(Response::new(Box::pin(replies.filter_map(ready))))
+        let replies = until_stopped(replies, &self.stop);
+        Ok(Response::new(match lost {
+            Some(lost) => until(replies, lost, Error::NO_LEADER),
+            None => replies,
+        }))
     }
 
     async fn lease_time_to_live(

@@ -21,6 +21,7 @@ use super::encoded::WatchResponse;
 use super::proto::watch_server;
 use super::services::{Services, requires_leader};
 use super::status::{status, too_large};
+use super::stream_end::until_stopped;
 use crate::local_store::LocalStore;
 use crate::metrics::GaugeGuard;
 use crate::watch::{Selected, Step, Watcher, WatcherGroup, range_error};
@@ -59,7 +60,7 @@ impl watch_server::Watch for Services {
             let response = session.next().await?;
             Some((response, session))
         });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(Response::new(until_stopped(responses, &self.stop)))
     }
 }
 

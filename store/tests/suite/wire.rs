@@ -279,3 +279,16 @@ async fn a_watch_is_cancelled_while_it_still_has_events_to_send() {
     assert!(events < EVENTS, "the request waited for all events");
     member.shut_down().await;
 }
+
+#[tokio::test]
+async fn idle_streams_end_when_their_member_stops() {
+    let directory = tempfile::tempdir().unwrap();
+    let (member, channel) = serve(directory.path()).await;
+    let mut watches = Watches::open(&channel, &[]).await.unwrap();
+    watches.create(watch_all(0)).await;
+    let mut renewals = Renewals::open(&channel, &[]).await.unwrap();
+    member.shut_down().await;
+    for end in [watches.end().await, renewals.end().await] {
+        assert_eq!((end.code(), end.message()), (tonic::Code::Unavailable, "etcdserver: server stopped"));
+    }
+}
