@@ -98,7 +98,7 @@ pub enum StartError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this member was removed from the cluster and cannot come back; to use this machine again, empty the data directory and \
-     join as a new member; on a server, keep the folder node/, which has the files of local volumes"
+     join as a new member; on a server, keep the folders node/, images/ and backups/: node/ has the files of local volumes"
 )]
 pub struct Removed;
 

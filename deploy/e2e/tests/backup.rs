@@ -174,6 +174,21 @@ async fn clients_continue_after_a_server_is_restored_from_a_backup_under_load() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_warns_if_the_given_raise_of_revisions_is_below_the_default() -> Result<()> {
+    let (folder, server) = (tempfile::tempdir()?, Server::start(0).await?);
+    let backup = folder.path().join("backup");
+    succeeds(&raftsman(&["backup", "save"], &[&backup, Path::new("--data-dir"), &server.data_dir()])?)?;
+    for (raise, expected) in [("2000000000", true), ("9000000000000000", false)] {
+        let paths = [&backup, Path::new("--data-dir"), &folder.path().join(raise)];
+        let restored = raftsman(&["restore", "--bump-revision", raise], &paths)?;
+        succeeds(&restored)?;
+        let printed = String::from_utf8_lossy(&restored.stderr);
+        ensure!(printed.contains("warning: --bump-revision is below the default") == expected, "{raise}: {printed}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_warns_if_no_quorum_confirmed_the_backup() -> Result<()> {
     let restore_warns = |data_dir: &Path| -> Result<bool> {
         let folder = tempfile::tempdir()?;

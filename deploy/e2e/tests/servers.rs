@@ -241,7 +241,7 @@ async fn a_used_server_begins_no_empty_cluster_in_etcd() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_begins_no_empty_cluster_beside_the_data_of_etcd_or_of_a_server() -> Result<()> {
     let mut members = Members::start(1).await?;
-    for (folder, advice) in [("member", "etcdctl snapshot save"), ("store", "raftsman server")] {
+    for (folder, advice) in [("member/snap", "etcdctl snapshot save"), ("store", "raftsman server")] {
         members.kill(0)?;
         std::fs::remove_dir_all(members.data_dir(0))?;
         std::fs::create_dir_all(members.data_dir(0).join(folder))?;

@@ -88,6 +88,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
     warn_if_keys_are_lacking(&files);
+    if arguments.bump_revision.is_some()
+        && Origin::new(&archive, None).is_ok_and(|default| origin.raise() < default.raise())
+    {
+        eprintln!(
+            "warning: --bump-revision is below the default, so clients may have seen higher revisions; restart all agents and other clients"
+        );
+    }
     report(arguments, &archive, &restored, (!is_alone).then_some(origin), is_server);
     for warning in warnings {
         eprintln!("warning: {}: {warning}", arguments.data_dir.join(SETTINGS_FILE).display());

@@ -206,10 +206,12 @@ fn check_foreign_data(config: &store::Config) -> Result<()> {
     if config.joins_existing_cluster || store::member::is_in_use(config)? {
         return Ok(());
     }
-    // The content of these folders may be readable only for another user.
-    let (dir, has) = (config.data_dir.display(), |name| config.data_dir.join(name).is_dir());
+    // The content of these folders may be readable only for another user. `member/wal` alone can be a mount point for --wal-dir.
+    let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    let has = |name| config.data_dir.join(name).metadata().map_or_else(is_denied, |found| found.is_dir());
+    let dir = config.data_dir.display();
     ensure!(
-        !has("member"),
+        !has("member/snap"),
         "{dir} has the files of etcd, which have another format: start etcd on them, run `etcdctl snapshot save`, and pass that \
          file to `raftsman restore` with another data directory"
     );
@@ -471,5 +473,15 @@ mod tests {
             ignored("discovery-config: {token: a, client: {endpoints: [b]}}"),
             ["discovery-config", "discovery-endpoints", "discovery-token"]
         );
+    }
+
+    #[test]
+    fn a_new_member_may_have_an_empty_folder_where_etcd_has_its_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = store::Config::single(folder.path().to_owned());
+        std::fs::create_dir_all(folder.path().join("member/wal")).unwrap();
+        check_foreign_data(&config).unwrap();
+        std::fs::create_dir(folder.path().join("member/snap")).unwrap();
+        check_foreign_data(&config).unwrap_err();
     }
 }

@@ -78,6 +78,11 @@ impl Origin {
         Ok(Self { nonce: rand::random(), raise })
     }
 
+    /// The number by which revisions are raised.
+    pub fn raise(&self) -> i64 {
+        self.raise
+    }
+
     /// Depends on the backup, so that members restored from different ones reject each other.
     fn restore_id(&self, archive: &Archive) -> u64 {
         let mut hash = Sha256::new();

@@ -45,11 +45,16 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
         return Ok((settings.or(Settings::read(&joined)?), true));
     }
     let Some(address) = settings.join.clone() else { return Ok((settings, false)) };
+    // It would win over the members that the cluster sends.
+    ensure!(
+        settings.initial_cluster.is_none(),
+        "--join gets the members from the cluster: remove initial-cluster from the settings"
+    );
     let token: Token = settings.token.as_deref().context("--join needs --token")?.parse()?;
     ensure!(
-        !["store", crate::server::etcd::FOLDER].iter().any(|name| data_dir.join(name).exists()),
-        "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folder node/, \
-         which has the files of local volumes",
+        !crate::server::has_store(&data_dir) && !data_dir.join(crate::server::etcd::FOLDER).exists(),
+        "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folders node/, images/ \
+         and backups/: node/ has the files of local volumes",
         data_dir.display()
     );
     files::claim_data_dir(&data_dir)?;

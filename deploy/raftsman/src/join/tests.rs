@@ -188,6 +188,28 @@ async fn a_joined_server_keeps_neither_its_configuration_file_nor_the_limit_of_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_joins_with_an_empty_folder_for_its_store_but_not_with_a_used_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let (data_dir, token) = (folder.path().join("b"), token.to_string());
+    std::fs::create_dir_all(data_dir.join("store/wal")).unwrap();
+    let error = join(&data_dir, &url, &token, "b").await.unwrap_err().to_string();
+    std::fs::remove_dir(data_dir.join("store/wal")).unwrap();
+    join(&data_dir, &url, &token, "b").await.unwrap();
+    member.shut_down().await;
+    assert!(error.contains("keep the folders node/, images/ and backups/"), "{error}");
+}
+
+#[test]
+fn a_server_does_not_join_with_a_list_of_members_of_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let given = settings(folder.path(), "join = '127.0.0.1:1'\ninitial-cluster = 'default=https://127.0.0.1:1'");
+    let error = client::join(given, Settings::default()).err().unwrap();
+    assert!(error.to_string().contains("remove initial-cluster"), "{error:#}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_server_cannot_use_its_token_again() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);

@@ -24,14 +24,15 @@ fn traces(data_dir: &Path, backup_dir: Option<&Path>) -> Vec<String> {
     found.iter().map(|path| path.display().to_string()).collect()
 }
 
-fn has_store(config: &Config) -> bool {
-    ["identity.json", "wal", "state"].iter().any(|name| config.data_dir.join("store").join(name).exists())
+/// True if a server's data directory has any part of a store. An empty folder for it can be a mount point.
+pub(crate) fn has_store(data_dir: &Path) -> bool {
+    ["identity.json", "wal", "state"].iter().any(|name| data_dir.join("store").join(name).exists())
 }
 
 /// Rejects a used data directory in which the start would create an empty cluster.
 pub(super) fn check_lost_store(config: &Config) -> Result<()> {
     // A server that has joined never creates a cluster. If only some files of the store are lost, the store itself detects that.
-    if config.has_joined || has_store(config) {
+    if config.has_joined || has_store(&config.data_dir) {
         return Ok(());
     }
     ensure!(
@@ -65,7 +66,11 @@ pub(super) fn check_lost_etcd(data_dir: &Path) -> Result<()> {
 
 fn advice_for_empty_cluster(data_dir: &Path, traces: &[String]) -> String {
     let (dir, traces) = (data_dir.display(), traces.join(" "));
-    format!("to start an empty cluster, run `raftsman stop-containers --data-dir {dir}` and move these away: {traces}")
+    // Revisions begin again, so the watches of running clients would stay silent.
+    format!(
+        "to start an empty cluster, run `raftsman stop-containers --data-dir {dir}`, move these away, and after the start restart all \
+         agents and other clients: {traces}"
+    )
 }
 
 /// Adds the remedies if a server that has run before fails to join. The store tries to join only if it lacks `identity.json`.
@@ -74,13 +79,14 @@ pub(super) fn store_error(config: &Config, error: store::StartError) -> anyhow::
         return error.into();
     }
     let store = config.data_dir.join("store");
-    let loss = match has_store(config) {
+    let loss = match has_store(&config.data_dir) {
         false => format!("{} is missing or empty, but a server has run here: mount it or put it back", store.display()),
         true => format!("{} is missing: put back a copy of it", store.join("identity.json").display()),
     };
     anyhow!(
         "{error}\n{loss}. To join again, run `raftsman member replace {}` on another server (`member add` if it was removed), \
-         delete {} and {}, and start with the new token. If no other server has its store, use `raftsman restore`",
+         delete {}, move {} away, and start with the new token; repeat the flags that you gave at the first join. If no other server \
+         has its store, use `raftsman restore`",
         config.name,
         store.display(),
         config.data_dir.join(join::client::JOINED_FILE).display()

@@ -188,7 +188,7 @@ async fn a_joined_server_that_lost_only_its_identity_explains_how_to_join_again(
     std::fs::write(crate::kubeconfig::path(folder.path()), "").expect("a kubeconfig");
     std::fs::create_dir_all(folder.path().join("store/wal")).expect("a log");
     let error = super::start_control_plane(&config, &super::Stages::default()).await.err().expect("an error");
-    for advice in ["store/identity.json is missing", "member replace", "joined.toml"] {
+    for advice in ["store/identity.json is missing", "member replace", "joined.toml", "repeat the flags"] {
         assert!(error.to_string().contains(advice), "{error:#}");
     }
 }
@@ -231,6 +231,14 @@ async fn a_failed_start_with_etcd_keeps_the_settings() {
     let error = super::etcd::serve(&config, etcd, &super::Stages::default()).await.expect_err("no CA of etcd");
     assert!(format!("{error:#}").contains(&missing.display().to_string()), "{error:#}");
     assert_eq!(std::fs::read_to_string(data_dir.join("settings.toml")).expect("settings"), "# last");
+}
+
+#[test]
+fn the_advice_for_an_empty_cluster_includes_its_clients() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(crate::kubeconfig::path(folder.path()), "").unwrap();
+    let error = super::check_lost_store(&config(folder.path())).unwrap_err();
+    assert!(error.to_string().contains("restart all agents and other clients"), "{error:#}");
 }
 
 #[test]
