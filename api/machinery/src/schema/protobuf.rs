@@ -12,8 +12,8 @@ mod message;
 use crate::codec::DecodeError;
 use crate::codec::budget::Exceeded;
 
-pub use decode::decode;
 pub(super) use decode::decode_within;
+pub use decode::{decode, decode_with_warning};
 pub use encode::{EncodeError, encode, envelope, event, item_bytes, list_head, message, write_item};
 pub(super) use message::Message;
 

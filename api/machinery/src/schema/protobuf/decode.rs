@@ -2,6 +2,7 @@
 //! unless the field is a pointer ([`Field::pointer`]) or always written.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,6 +25,21 @@ pub fn decode(schema: &Schema, bytes: &[u8], expected: &GroupVersionKind) -> Res
     decode_within(schema, &Budget::of_request(), bytes, expected)
 }
 
+/// As [`decode`]. Also returns a message about the first field that the schema lacks. Empty ones are ignored, because old releases
+/// wrote them for fields that were since removed.
+///
+/// # Errors
+/// See [`Error`].
+pub fn decode_with_warning(
+    schema: &Schema,
+    bytes: &[u8],
+    expected: &GroupVersionKind,
+) -> Result<(Value, Option<String>), Error> {
+    let warning = OnceCell::new();
+    let decoder = Decoder { schema, budget: &Budget::of_request(), warning: Some(&warning), depth: 0 };
+    Ok((object(decoder, bytes, expected)?, warning.into_inner()))
+}
+
 /// [`decode`] with a memory limit.
 pub(in crate::schema) fn decode_within(
     schema: &Schema,
@@ -31,6 +47,11 @@ pub(in crate::schema) fn decode_within(
     bytes: &[u8],
     expected: &GroupVersionKind,
 ) -> Result<Value, Error> {
+    object(Decoder { schema, budget, warning: None, depth: 0 }, bytes, expected)
+}
+
+/// Decodes an object in its envelope.
+fn object(decoder: Decoder<'_>, bytes: &[u8], expected: &GroupVersionKind) -> Result<Value, Error> {
     let bytes = bytes.strip_prefix(MAGIC).ok_or(Error::NoMagic)?;
     if bytes.is_empty() {
         return Err(Error::Empty);
@@ -58,11 +79,10 @@ pub(in crate::schema) fn decode_within(
     let unknown = || Error::Kind(kind.clone().into_owned());
     let version = GroupVersion::parse(&api_version).map_err(|_| unknown())?;
     // Options have the group of the objects that they apply to.
-    let known = |group: &str, version: &str| schema.kind(group, version, &kind);
+    let known = |group: &str, version: &str| decoder.schema.kind(group, version, &kind);
     let definition = known(&version.group, &version.version)
         .or_else(|| if *kind == *expected.kind { known(&expected.group, &expected.version) } else { None })
         .ok_or_else(unknown)?;
-    let decoder = Decoder { schema, budget, depth: 0 };
     let Value::Object(mut object) = decoder.message(definition, raw)? else { return Err(Error::Wire) };
     object.insert("kind".into(), kind.into());
     object.insert("apiVersion".into(), api_version.into());
@@ -76,6 +96,8 @@ pub(in crate::schema) fn decode_within(
 struct Decoder<'a> {
     schema: &'a Schema,
     budget: &'a Budget,
+    /// Receives the message of [`decode_with_warning`].
+    warning: Option<&'a OnceCell<String>>,
     /// Number of enclosing messages.
     depth: usize,
 }
@@ -111,7 +133,12 @@ impl Decoder<'_> {
     ) -> Result<(), Error> {
         for entry in Entries(bytes) {
             let (number, wire) = entry?;
-            let Some((name, field)) = definition.numbered(within, number) else { continue };
+            let Some((name, field)) = definition.numbered(within, number) else {
+                if let Some(warning) = self.warning.filter(|_| !matches!(wire, Wire::Bytes([]))) {
+                    warning.get_or_init(|| format!("unknown field {number} of {}", definition.name));
+                }
+                continue;
+            };
             if field.within.len() == within.len() {
                 self.add(field, name, wire, out)?;
                 continue;

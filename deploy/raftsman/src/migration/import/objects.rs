@@ -33,6 +33,8 @@ struct Converter<'a> {
     encryption: Option<&'a EncryptionConfig>,
     cluster: Cluster,
     warnings: Vec<String>,
+    /// The objects with unknown fields, by their prefix: the first one with its field, and their number.
+    with_unknown_fields: BTreeMap<String, (String, usize)>,
 }
 
 /// Result of [`convert`].
@@ -81,7 +83,11 @@ pub(super) fn convert(
         }
     }
     ensure!(problems.is_empty() && beyond_limits.is_empty(), report(&problems, beyond_limits));
-    Ok(Converted { contents, cluster: converter.cluster, warnings: converter.warnings })
+    let Converter { cluster, mut warnings, with_unknown_fields, .. } = converter;
+    warnings.extend(with_unknown_fields.into_iter().map(|(resource, (first, count))| {
+        format!("{resource}: dropped fields that this release lacks in {count} objects; first {first}")
+    }));
+    Ok(Converted { contents, cluster, warnings })
 }
 
 fn report(problems: &Problems, beyond_limits: Vec<String>) -> String {
@@ -114,7 +120,14 @@ impl<'a> Converter<'a> {
             (layout::prefix(info.group, info.resource), (resource, Some(kind)))
         };
         let resources = layout::stored_kinds().map(entry).collect();
-        Self { resources, with_webhook: HashSet::new(), encryption, cluster: Cluster::default(), warnings: Vec::new() }
+        Self {
+            resources,
+            with_webhook: HashSet::new(),
+            encryption,
+            cluster: Cluster::default(),
+            warnings: Vec::new(),
+            with_unknown_fields: BTreeMap::new(),
+        }
     }
 
     fn convert(&mut self, pair: &KeyValue) -> Result<KeyValue> {
@@ -132,10 +145,14 @@ impl<'a> Converter<'a> {
             }
             None => pair.value.clone(),
         };
-        let mut object = match kind {
+        let (mut object, unknown) = match kind {
             Some(kind) => versions::decode(*kind, &plain)?,
-            None => codec::decode_json(&plain)?,
+            None => (codec::decode_json(&plain)?, None),
         };
+        if let Some(unknown) = unknown {
+            let first = || (format!("{}: {unknown}", quote(&pair.key)), 0);
+            self.with_unknown_fields.entry(layout::prefix(group, plural)).or_insert_with(first).1 += 1;
+        }
         value::remove(&mut object, &["metadata", "selfLink"]);
         let (namespace, name) = path.split_once('/').map_or((None, path), |(namespace, name)| (Some(namespace), name));
         ensure!(
@@ -204,5 +221,38 @@ mod tests {
         let stored = String::from_utf8_lossy(&stored);
         assert!(stored.contains(&data.to_string()) && !stored.contains("managedFields"));
         assert_eq!(converter.warnings, [format!("{key} is imported without managedFields, because it is too long")]);
+    }
+
+    #[test]
+    fn fields_of_a_newer_release_get_one_warning_per_resource() {
+        let secret = |name: &str| {
+            let object =
+                json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "namespace": "n"}, "new": 1});
+            (format!("/registry/secrets/n/{name}"), object.to_string().into_bytes())
+        };
+        // A Namespace in protobuf, with its name and one more field.
+        let namespace = |name: u8, field: [u8; 3]| {
+            let value = [&b"k8s\0\x12\x08\x0a\x03\x0a\x01"[..], &[name], &field].concat();
+            (format!("/registry/namespaces/{}", char::from(name)), value)
+        };
+        let system = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
+        let pairs = [
+            (SYSTEM_NAMESPACE.to_owned(), system.to_string().into_bytes()),
+            secret("a"),
+            secret("b"),
+            // Old releases wrote empty strings for fields that have since been removed.
+            namespace(b'a', *b"\x82\x01\x00"),
+            namespace(b'b', *b"\x80\x01\x00"),
+        ];
+        let pairs = pairs.map(|(key, value)| KeyValue { key: key.into(), value: value.into(), ..KeyValue::default() });
+        let contents = Contents { pairs: pairs.into(), ..Contents::default() };
+        assert_eq!(
+            convert(contents, None, &[]).unwrap().warnings,
+            [
+                "namespaces: dropped fields that this release lacks in 1 objects; first /registry/namespaces/b: \
+                 unknown field 16 of io.k8s.api.core.v1.Namespace",
+                "secrets: dropped fields that this release lacks in 2 objects; first /registry/secrets/n/a: unknown field \"new\"",
+            ]
+        );
     }
 }

@@ -28,17 +28,21 @@ const SHARED_BY_VERSIONS: [(&str, &str); 4] = [
 ];
 
 /// The object as kube-apiserver would serve it. That sets defaults when it reads; this server only when it writes.
-pub(super) fn decode(kind: &dyn Strategy, bytes: &[u8]) -> Result<Value> {
+/// Also returns a message about the first field that is dropped because this release lacks it.
+pub(super) fn decode(kind: &dyn Strategy, bytes: &[u8]) -> Result<(Value, Option<String>)> {
     let (info, schema) = (kind.info(), Schema::built_in());
-    let mut object = match bytes.starts_with(protobuf::MAGIC) {
-        true => protobuf::decode(schema, bytes, &GroupVersionKind::new(info.group, info.version, info.kind))?,
-        false => codec::decode_json(bytes)?,
+    let (mut object, mut unknown) = match bytes.starts_with(protobuf::MAGIC) {
+        true => {
+            protobuf::decode_with_warning(schema, bytes, &GroupVersionKind::new(info.group, info.version, info.kind))?
+        }
+        false => (codec::decode_json(bytes)?, None),
     };
     ensure!(meta::kind(&object) == info.kind, "the value is not a {}", info.kind);
     convert(kind, &mut object)?;
     meta::set_gvk(&mut object, &info.api_version(), info.kind);
     if let Some(definition) = schema.kind(info.group, info.version, info.kind) {
-        definition.conform(schema, &mut object).map_err(|error| anyhow!(error))?;
+        let pruned = definition.conform(schema, &mut object).map_err(|error| anyhow!(error))?;
+        unknown = unknown.or(pruned.into_iter().next());
     }
     kind.default(&mut object);
     match info.kind {
@@ -46,7 +50,7 @@ pub(super) fn decode(kind: &dyn Strategy, bytes: &[u8]) -> Result<Value> {
         "Service" => add_cluster_ips(&mut object),
         _ => {}
     }
-    Ok(object)
+    Ok((object, unknown))
 }
 
 fn convert(kind: &dyn Strategy, object: &mut Value) -> Result<()> {
