@@ -154,6 +154,7 @@ impl OpenApi {
         let (remote, local): (Vec<_>, Vec<_>) = self.groups.iter().partition(|group| group.kinds.is_empty());
         let local = local.iter().map(|group| paths::document(&self.schema, &group.path, &group.kinds, Dialect::V2));
         let remote = remote.iter().filter_map(|group| serde_json::from_slice(&group.document.get()?.content()).ok());
+        let remote = remote.filter(openapi_v2::has_valid_schemas);
         // The first schema of a name is kept, so an extension cannot replace ObjectMeta.
         let all = local.chain(remote);
         if accepts(headers, |media_type| openapi_v2::PROTOBUF_MEDIA_TYPES.contains(&media_type)) {

@@ -39,6 +39,9 @@ fn extension(request: &str) -> String {
         ["", "apis", _, _] => {
             response("200 OK", json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["list"]}]}))
         }
+        ["", "openapi", .., "bad.io", _] => {
+            response("200 OK", json!({"paths": {}, "components": {"schemas": {"bad.Thing": {"type": "array"}}}}))
+        }
         ["", "openapi", ..] => {
             response("200 OK", json!({"paths": {}, "components": {"schemas": {"g.Thing": {"type": "object"}}}}))
         }
@@ -129,6 +132,17 @@ async fn an_extension_is_discovered_and_gets_requests_while_it_is_available() {
     admin.ask(Method::DELETE, &format!("{API_SERVICES}/v1.g.io"), &[], Vec::new()).await;
     until(admin, THINGS, |got| got.code == 404).await;
     assert_eq!(discovered(admin, "g.io").await, Value::Null);
+}
+
+#[tokio::test]
+async fn schemas_that_kubectl_rejects_are_left_out_of_openapi_v2_only() {
+    let (server, port) = start().await;
+    let admin = &mut server.admin().await;
+    register(admin, "v1.bad.io", port).await;
+    add_service(admin, "v1.bad.io").await;
+    until(admin, "/openapi/v3/apis/bad.io/v1", |got| got.text.contains("bad.Thing")).await;
+    let merged = admin.get("/openapi/v2").await;
+    assert_eq!((merged.code, merged.text.contains("bad.Thing")), (200, false));
 }
 
 #[tokio::test]

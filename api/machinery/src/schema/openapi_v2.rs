@@ -42,6 +42,27 @@ pub fn to_protobuf(title: &str, version: &str, documents: impl IntoIterator<Item
     protobuf::encode(&Document::merge(title, version, documents, protobuf::encode_path, protobuf::encode_schema))
 }
 
+/// True if kubectl accepts the v2 form of all schemas of a v3 document. For one invalid schema it rejects the whole merged document.
+pub fn has_valid_schemas(document: &Value) -> bool {
+    let Some(schemas) = document["components"]["schemas"].as_object() else { return true };
+    schemas.values().all(|schema| is_valid(&convert_schema(schema), schemas))
+}
+
+/// Checks a schema of v2, whose references must name one of `schemas`.
+fn is_valid(schema: &Value, schemas: &Map<String, Value>) -> bool {
+    let properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
+    if let Some(reference) = schema["$ref"].as_str() {
+        let is_known = reference.strip_prefix("#/definitions/").is_some_and(|name| schemas.contains_key(name));
+        return is_known && schema["type"].is_null() && properties.count() == 0;
+    }
+    match schema.get("type").map_or(Some("object"), Value::as_str) {
+        Some("object") => properties.chain(schema.get("additionalProperties")).all(|inner| is_valid(inner, schemas)),
+        Some("array") => schema["items"].is_object() && is_valid(&schema["items"], schemas),
+        Some("string" | "number" | "integer" | "boolean") => true,
+        _ => false,
+    }
+}
+
 /// A v2 document whose paths and definitions are encoded already.
 struct Document<T> {
     head: Value,

@@ -117,3 +117,22 @@ fn the_protobuf_form_has_gnostics_field_numbers() {
     let strategy = properties.iter().find(|(_, named)| part(named, 1) == b"strategy").unwrap().1;
     assert_eq!(part(part(strategy, 2), 1), b"#/definitions/io.k8s.api.apps.v1.DeploymentStrategy");
 }
+
+#[test]
+fn a_schema_that_clients_of_v2_reject_is_invalid() {
+    let reference = json!({"$ref": "#/components/schemas/B"});
+    for (schema, is_valid) in [
+        (json!({"allOf": [reference], "default": {}, "description": "b"}), true),
+        (json!({"type": "array", "items": {"oneOf": [{"type": "integer"}, {"type": "string"}]}}), true),
+        (json!({"type": "object", "additionalProperties": true, "properties": {"type": {}, "$ref": {}}}), true),
+        (json!({"$ref": "#/paths"}), false),
+        (json!({"$ref": "#/components/schemas/B/properties/x"}), false),
+        (json!({"allOf": [reference], "type": "object"}), false),
+        (json!({"type": "array"}), false),
+        (json!({"type": ["string", "integer"]}), false),
+        (json!({"properties": {"a": {"additionalProperties": {"type": "null"}}}}), false),
+    ] {
+        let document = json!({"components": {"schemas": {"A": schema, "B": {"properties": {"x": {}}}}}});
+        assert_eq!(has_valid_schemas(&document), is_valid, "{schema}");
+    }
+}
