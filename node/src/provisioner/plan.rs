@@ -2,8 +2,8 @@
 
 use api_client::Key;
 use api_client::volumes::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
-    claim_of, class_of_claim, reference_to, volume_name,
+    BIND_COMPLETED, FINALIZER, HOSTNAME, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, claim_of,
+    class_of_claim, reference_to, volume_name,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ pub(super) fn volume(
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {
             "name": name_for(claim), "finalizers": finalizers,
-            "annotations": { PROVISIONED_BY: NAME, BOUND_BY_CONTROLLER: "yes" },
+            "annotations": { PROVISIONED_BY: NAME },
         },
         "spec": {
             "accessModes": modes,

@@ -119,6 +119,23 @@ async fn admission_rejects_a_second_source_in_the_volume_of_a_machine() {
 }
 
 #[tokio::test]
+async fn a_machine_cannot_mark_its_volume_as_bound_by_the_controller() {
+    const MARK: &str = "pv.kubernetes.io/bound-by-controller";
+    let mut server = Server::start().await;
+    let mut volume = request_volume(&server, "c", PROVISIONER).await;
+    volume["metadata"]["annotations"][MARK] = json!("yes");
+    server.user = machine();
+    let created = server.post(VOLUMES, &volume).await.expect(201);
+    let path = format!("{VOLUMES}/{}", volume["metadata"]["name"].as_str().unwrap());
+    let patched =
+        server.patch(&path, "merge-patch", &json!({"metadata": {"annotations": {MARK: "yes"}}})).await.expect(200);
+    assert_eq!(
+        [created, patched].map(|volume| volume["metadata"]["annotations"][MARK].clone()),
+        [Value::Null, Value::Null]
+    );
+}
+
+#[tokio::test]
 async fn a_machine_creates_volumes_only_for_unbound_claims_of_its_provisioner() {
     let mut server = Server::start().await;
     let foreign = request_volume(&server, "foreign", "example.com/disks").await;
