@@ -19,7 +19,8 @@ use crate::memory::huge_pages;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
-use crate::volumes::claims::{Bound, Found};
+use crate::volumes::claims::{Bound, Found, Remote};
+use crate::volumes::mounts::is_mounted;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
 use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, volume_folder};
@@ -170,7 +171,9 @@ impl ContainerSetup {
             free_bytes = free_bytes.min(left_bytes);
         }
         let (root, in_memory, uid) = (self.settings().root.clone(), self.settings().may_mount, uid(pod).to_owned());
+        let memory_folders = local::memory_folders(&root, pod);
         let outcomes = in_volumes(pod, has_claims, move |abandoned| {
+            let memory = local::check_memory(&memory_folders);
             // Thousands of volumes can name the same claim.
             let mut changed = BTreeSet::new();
             let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
@@ -184,6 +187,7 @@ impl ContainerSetup {
                         claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership, &abandoned)
                     }
                     None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
+                    None if memory.is_err() && local::is_in_memory(&volume) => memory.clone(),
                     None => local::make(&root, &uid, &volume, files.as_ref(), in_memory, group),
                 };
                 (volume.name, made.map(|()| bytes))
@@ -225,7 +229,7 @@ impl ContainerSetup {
                     entry.insert(claims::fetch(self.client(), &self.options().node_name, pod, &claim).await)
                 }
             };
-            match found.clone().and_then(|found| claims::check_mode(pod, &name, found.is_block).map(|()| found)) {
+            match found.clone().and_then(|found| check_usable(root, pod, &name, &found).map(|()| found)) {
                 Ok(Found { source, exclusive: Some(volume), .. })
                     if !exclusive::is_reserved_for(root, pod, &volume) =>
                 {
@@ -244,6 +248,22 @@ impl ContainerSetup {
         }
         (usable, first_error)
     }
+}
+
+/// Fails if the pod's volume `name` cannot be the volume that its claim has now.
+fn check_usable(root: &Path, pod: &Pod, name: &str, found: &Found) -> Result<(), String> {
+    // Containers get the path of a CSI volume as soon as it has a record, even if nothing is mounted there.
+    let is_replaced = if matches!(found.source, Bound::Remote(Remote::Csi(_))) {
+        let other = volume_folder(root, uid(pod), CLAIM, name);
+        // In this order, because an access to a mounted volume can hang.
+        is_mounted(&other).unwrap_or(false) || other.exists()
+    } else {
+        csi::published_path(root, uid(pod), name).is_some()
+    };
+    if is_replaced {
+        return Err(claims::REPLACED.to_owned());
+    }
+    claims::check_mode(pod, name, found.is_block)
 }
 
 /// Returns the pod without the volumes that no container mounts. The kubelet ignores those, even if their sources are

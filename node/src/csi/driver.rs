@@ -30,8 +30,7 @@ pub(super) struct Driver {
 impl Driver {
     /// Reads the facts about a driver that has registered with this endpoint.
     pub(super) async fn connect(root: &Path, endpoint: &Path) -> Result<Self, String> {
-        let socket = on_node(root, endpoint);
-        let root = if socket == endpoint { root } else { Path::new(KUBELET_ROOT) }.to_owned();
+        let (socket, root) = (on_node(root, endpoint), root_of_driver(root, endpoint).to_owned());
         let mut driver = Self { socket, root, ..Self::default() };
         driver.node = driver.call("NodeGetInfo", ()).await?;
         driver.capabilities = driver.call("NodeGetCapabilities", ()).await?;
@@ -74,5 +73,29 @@ impl Driver {
     ) -> Result<R, Failure> {
         let response = call_with_code(CALL_MAX, &self.socket, &format!("/csi.v1.Node/{method}"), request).await;
         response.map_err(|failure| Failure { message: format!("{method}: {}", failure.message), ..failure })
+    }
+}
+
+/// The path of the agent's folder in the container of a driver with this endpoint.
+fn root_of_driver<'a>(root: &'a Path, endpoint: &Path) -> &'a Path {
+    // Some drivers, such as that of JuiceFS, have their socket in a part of the kubelet's folder that is not mapped.
+    if endpoint.starts_with(KUBELET_ROOT) && !endpoint.starts_with(root) { Path::new(KUBELET_ROOT) } else { root }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_driver_with_a_socket_in_the_kubelets_folder_gets_paths_in_that_folder() {
+        for (root, endpoint, expected) in [
+            ("/data", "/var/lib/kubelet/plugins/a/csi.sock", KUBELET_ROOT),
+            ("/data", "/var/lib/kubelet/csi-plugins/a/csi.sock", KUBELET_ROOT),
+            ("/data", "/data/plugins/a/csi.sock", "/data"),
+            ("/data", "/run/csi.sock", "/data"),
+            ("/var/lib/kubelet/node", "/var/lib/kubelet/node/plugins/a/csi.sock", "/var/lib/kubelet/node"),
+        ] {
+            assert_eq!(root_of_driver(Path::new(root), Path::new(endpoint)), Path::new(expected), "{endpoint}");
+        }
     }
 }

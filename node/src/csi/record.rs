@@ -100,6 +100,11 @@ impl Record {
         })
     }
 
+    /// True if the target exists. It is not accessed, because a mounted volume can hang.
+    pub(super) fn has_target(&self, root: &Path) -> io::Result<bool> {
+        Ok(names(&root.join(self.folder()))?.iter().any(|name| name == TARGET))
+    }
+
     pub(super) fn is_unpublished(&self, root: &Path) -> bool {
         root.join(self.folder()).join(UNPUBLISHED).exists()
     }

@@ -9,7 +9,7 @@ use crate::api_request::{API_MAX, request};
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
-use crate::volumes::{in_volumes, mounts};
+use crate::volumes::{claims, in_volumes, mounts};
 use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
@@ -47,7 +47,7 @@ impl Csi {
         let _lock = self.lock(&record).await;
         // Only the volume in the record is released, so another one would stay attached forever.
         if record.has_conflict(&self.root).map_err(shown)? {
-            return Err("the claim was replaced and has another volume; create the pod again".to_owned());
+            return Err(claims::REPLACED.to_owned());
         }
         let ownership = Ownership::of(pod);
         let is_staged = volume.claim.is_some() && driver.can(Ability::Stage);
@@ -69,6 +69,7 @@ impl Csi {
                 self.stage(&driver, &record, volume, publish.clone()).await?;
             }
             self.publish(&driver, &record, publish.clone()).await?;
+            self.check_target(&record)?;
         }
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
             let (id, target) = (record.unique_name(), self.root.join(record.target()));
@@ -122,6 +123,18 @@ impl Csi {
             record.set_unpublished(&self.root, true).map_err(shown)?;
         }
         Err(failure.message)
+    }
+
+    /// Fails if the driver has published a volume only in its own container. The pod would get an empty folder, which is deleted with it.
+    fn check_target(&self, record: &Record) -> Result<(), String> {
+        if record.has_target(&self.root).map_err(shown)? {
+            return Ok(());
+        }
+        let target = self.root.join(record.target());
+        Err(format!(
+            "NodePublishVolume succeeded, but {} does not exist; check the driver's kubelet directory",
+            target.display()
+        ))
     }
 
     /// Returns the metadata of the volume's attachment.

@@ -26,10 +26,12 @@ type Failures = Arc<Mutex<BTreeMap<&'static str, Code>>>;
 type Limit = Arc<Mutex<i64>>;
 
 const IN_USE: &str = "kubernetes.io/csi/disks^h";
+/// The handle of a volume that the driver publishes only in its own container.
+const UNSHARED: &str = "unshared";
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 async fn serve(
-    State((calls, failures, limit)): State<(Calls, Failures, Limit)>,
+    State((calls, failures, limit, root)): State<(Calls, Failures, Limit, PathBuf)>,
     request: Request,
 ) -> axum::response::Response {
     let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
@@ -57,6 +59,12 @@ async fn serve(
         _ => Vec::new(),
     };
     let failure = failures.lock().get(method.as_str()).copied();
+    if method == "NodePublishVolume" && failure.is_none() {
+        let publish = Publish::decode(&body[5..]).unwrap();
+        if publish.volume_id != UNSHARED {
+            fs::create_dir_all(crate::volumes::on_node(&root, Path::new(&publish.target_path))).unwrap();
+        }
+    }
     calls.lock().push((method, body[5..].to_vec()));
     match failure {
         Some(Code::Ok) => {
@@ -106,6 +114,7 @@ impl Node {
             Arc::clone(&calls),
             Arc::clone(&failures),
             Arc::clone(&limit),
+            root.to_owned(),
         ));
         let csi = Arc::new(Csi::new(api.client(), root.to_owned(), "n1".into()));
         let (mut tasks, registry) = (JoinSet::new(), Arc::clone(&csi));
@@ -195,6 +204,19 @@ async fn a_pod_gets_no_other_volume_after_its_claim_was_replaced() {
         let error = node.csi.set_up(&pod("a"), "v", &volume, is_published).await.unwrap_err();
         assert!(error.starts_with("the claim was replaced"), "{error}");
     }
+    node.release("a").await;
+    assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
+}
+
+#[tokio::test]
+async fn a_volume_is_not_used_if_the_driver_has_not_created_its_target_on_the_node() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    let mut volume = persistent(Value::Null);
+    volume.source.volume_handle = UNSHARED.into();
+    let error = node.csi.set_up(&pod("a"), "v", &volume, false).await.unwrap_err();
+    assert!(error.contains("kubernetes.io~csi/v/mount does not exist"), "{error}");
+    node.take_calls();
     node.release("a").await;
     assert_eq!(node.take_calls(), ["NodeUnpublishVolume", "NodeUnstageVolume"]);
 }

@@ -27,6 +27,9 @@ use tokio_util::sync::CancellationToken;
 /// Annotation that preceded `mountOptions`.
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
+/// The error for a pod that has begun to use the volume of an earlier claim with the same name.
+pub(crate) const REPLACED: &str = "the claim was replaced and has another volume; create the pod again";
+
 /// The result of [`fetch`].
 #[derive(Clone, Debug)]
 pub(crate) struct Found {

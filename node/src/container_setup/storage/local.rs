@@ -1,15 +1,17 @@
 //! Creates the volumes of a pod that are folders of the node: emptyDirs and volumes with generated files.
 
-use super::kind;
+use super::{has_generated_files, kind};
 use crate::memory::huge_pages;
-use crate::volumes::payload::Payload;
+use crate::pods::observed::uid;
+use crate::volumes::payload::{FILES_BYTES_MAX, Payload};
 use crate::volumes::{atomic, host_path, mounts, on_node, volume_folder};
 use api_machinery::quantity::Quantity;
-use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Volume};
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
+use rustix::fs::statvfs;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Mode of a volume's folder: every user may write to it.
 const FOLDER_MODE: u32 = 0o777;
@@ -19,6 +21,36 @@ const MEMORY_FOLDER_MODE: u32 = 0o1777;
 const GROUP_MODE: u32 = 0o770;
 /// New files get the group of their folder.
 const SET_GID: u32 = 0o2000;
+/// Memory of the generated volumes of a pod above which they are not updated. It includes replaced files that containers keep open.
+const MEMORY_BYTES_MAX: u64 = 2 * FILES_BYTES_MAX as u64;
+/// Estimated memory of a file without its content.
+const INODE_BYTES: u64 = 1024;
+
+/// True for a volume with generated files that gets a memory file system, if the agent may mount.
+pub(super) fn is_in_memory(volume: &Volume) -> bool {
+    has_generated_files(volume) && volume.config_map.is_none()
+}
+
+/// The folders of all volumes of a pod for which [`is_in_memory`] is true.
+pub(super) fn memory_folders(root: &Path, pod: &Pod) -> Vec<PathBuf> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_in_memory(volume));
+    volumes.map(|volume| volume_folder(root, uid(pod), kind(volume), &volume.name)).collect()
+}
+
+/// Fails if the [`memory_folders`] of a pod take too much memory. It counts for the agent, which wrote the files, and not for the pod.
+pub(super) fn check_memory(folders: &[PathBuf]) -> Result<(), String> {
+    let mounted = folders.iter().filter(|folder| mounts::is_mounted(folder).unwrap_or(false));
+    let used_bytes = mounted
+        .flat_map(statvfs)
+        .map(|found| (found.f_blocks - found.f_bfree) * found.f_frsize + (found.f_files - found.f_ffree) * INODE_BYTES);
+    if used_bytes.sum::<u64>() > MEMORY_BYTES_MAX {
+        let limit = MEMORY_BYTES_MAX >> 20;
+        return Err(format!(
+            "the pod's volumes take more than {limit} MiB of memory; its containers may keep replaced files open"
+        ));
+    }
+    Ok(())
+}
 
 /// Creates or updates a volume. A hostPath is only checked.
 pub(super) fn make(
@@ -37,7 +69,7 @@ pub(super) fn make(
         let Some(files) = files else {
             return empty_dir(&folder, volume.empty_dir.as_ref(), group);
         };
-        if in_memory && volume.config_map.is_none() {
+        if in_memory && is_in_memory(volume) {
             fs::create_dir_all(&folder)?;
             mounts::memory(&folder, MEMORY_FOLDER_MODE, None, None)?;
         } else {

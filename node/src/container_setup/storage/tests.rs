@@ -185,6 +185,21 @@ fn with_claim(root: &Path, mut spec: Value) -> (ContainerSetup, Pod) {
 }
 
 #[tokio::test]
+async fn a_replaced_claim_cannot_change_between_a_csi_volume_and_another_one() {
+    for (used, spec) in [
+        ("csi", json!({"local": {"path": "/missing"}})),
+        ("csi", json!({"nfs": {"server": "-", "path": "/"}})),
+        (CLAIM, json!({"csi": {"driver": "disks", "volumeHandle": "h"}})),
+    ] {
+        let root = tempfile::tempdir().unwrap();
+        let (setup, pod) = with_claim(root.path(), spec.clone());
+        fs::create_dir_all(volume_folder(root.path(), "u1", used, "d")).unwrap();
+        let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+        assert!(error.contains("the claim was replaced"), "{spec}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn the_mount_options_of_a_local_volume_restrict_its_mount() {
     use rustix::fs::StatVfsMountFlags as Flags;
     if !rustix::process::geteuid().is_root() {
@@ -307,4 +322,34 @@ async fn a_deleted_claim_is_mounted_only_while_it_is_protected() {
         let is_rejected = error.is_some_and(|error| error.ends_with("PVC is being deleted"));
         assert_eq!((usable, is_rejected), (wanted, wanted == 0), "{finalizer}");
     }
+}
+
+#[tokio::test]
+async fn a_pod_cannot_fill_the_memory_by_keeping_replaced_files_open() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounts need root");
+    }
+    let root = tempfile::tempdir().unwrap();
+    let (options, real) = testing::options(root.path());
+    let setup =
+        ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), crate::Real { may_mount: true, ..real });
+    // Each version has 50 MB.
+    let item =
+        |number: usize| json!({"path": number.to_string(), "fieldRef": {"fieldPath": "metadata.annotations['a']"}});
+    let volumes = json!([{"name": "d", "downwardAPI": {"items": (0..50).map(item).collect::<Value>()}}]);
+    let (mut pod, mut state) = (pod(volumes, json!([{"name": "d", "mountPath": "/d"}])), State::default());
+    let folder = volume_folder(root.path(), "u1", "downward-api", "d");
+    let (mut open, mut errors) = (Vec::new(), Vec::new());
+    for version in ["1", "2", "3", "4", "5"] {
+        if version == "5" {
+            open.clear();
+        }
+        pod.metadata.annotations = Some([("a".to_owned(), version.repeat(1_000_000))].into());
+        errors.push(setup.ensure_volumes(&pod, &[], &mut state).await.err());
+        open.extend((0..50).map(|number| fs::File::open(folder.join(number.to_string())).unwrap()));
+    }
+    drop(open);
+    setup.remove_volumes(&pod).await.unwrap();
+    let is_rejected = |error: &Option<String>| error.as_ref().map(|error| error.contains("keep replaced files open"));
+    assert_eq!(errors.iter().map(is_rejected).collect::<Vec<_>>(), [None, None, None, Some(true), None], "{errors:?}");
 }
