@@ -4,7 +4,6 @@
 //! runtime.
 
 mod addresses;
-mod decoded;
 mod managers;
 mod orphans;
 mod removals;
@@ -20,6 +19,7 @@ use crate::node::runtime::{self, RuntimeState};
 use crate::node::state::State;
 use crate::options::{Options, Real};
 use crate::pods::admission;
+use crate::pods::decoded::Decoded;
 use crate::pods::observed::uid;
 use crate::pods::roster::Roster;
 use crate::pods::stored;
@@ -30,7 +30,6 @@ use crate::static_pods::{self, is_static, mirror};
 use crate::stats::Samples;
 use crate::tasks::{keep_running, spawn};
 use daemon::{OnError, Supervisor, TaskKind};
-use decoded::Decoded;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, pin_mut};
 use k8s_openapi::api::core::v1::{Node, Pod};

@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod backoff;
 pub mod config;
+pub(crate) mod decoded;
 pub(crate) mod ephemeral;
 pub(crate) mod image_name;
 pub mod observed;

@@ -5,7 +5,8 @@ use api_client::key::escape;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::ListParams;
-use kube::{Api, Client};
+use kube::{Api, Client, Resource};
+use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -146,22 +147,25 @@ impl Fetcher {
     /// # Errors
     /// A request to the API server failed, or the services have more ports than an environment can contain.
     pub async fn services(&self, namespace: &str, links: bool) -> Result<Vec<Service>, FetchError> {
-        let api: Api<Service> = Api::namespaced(self.client.clone(), "default");
-        let mut found = Vec::from_iter(api.get_opt("kubernetes").await?.map(address_of));
+        let services_in = |namespace| kube::core::Request::new(Service::url_path(&(), Some(namespace)));
+        let request =
+            services_in("default").get("kubernetes", &Default::default()).map_err(kube::Error::BuildRequest)?;
+        let mut found = match self.client.request(request).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Vec::new(),
+            service => vec![ServiceAddress::into_service(service?)],
+        };
         if !links {
             return Ok(found);
         }
         let _slot = self.lists.acquire(namespace).await;
-        let api: Api<Service> = Api::namespaced(self.client.clone(), namespace);
         let mut ports = 0;
         let mut next = Some(ListParams::default().limit(SERVICES_PAGE));
         while let Some(page) = next {
-            let request =
-                kube::core::Request::new(api.resource_url()).list(&page).map_err(kube::Error::BuildRequest)?;
-            let keep = |service: Service| {
+            let request = services_in(namespace).list(&page).map_err(kube::Error::BuildRequest)?;
+            let keep = |service: ServiceAddress| {
                 ports += service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
                 if ports <= SERVICE_PORTS_MAX {
-                    found.push(address_of(service));
+                    found.push(service.into_service());
                 }
             };
             let list = api_client::lists::for_each(&self.client, request, keep).await;
@@ -216,15 +220,31 @@ impl Sources {
     }
 }
 
-/// The parts of a service that environment variables contain. Its annotations, for example, can be long.
-fn address_of(service: Service) -> Service {
-    let ObjectMeta { name, namespace, .. } = service.metadata;
-    let spec = service.spec.map(|spec| ServiceSpec {
-        cluster_ip: spec.cluster_ip,
-        ports: spec.ports,
-        ..ServiceSpec::default()
-    });
-    Service { metadata: ObjectMeta { name, namespace, ..ObjectMeta::default() }, spec, status: None }
+/// The parts of a Service that environment variables need. The others can be large, and kube-apiserver accepts times in them that
+/// [`Service`] cannot hold.
+#[derive(Deserialize)]
+struct ServiceAddress {
+    #[serde(default)]
+    metadata: ServiceName,
+    spec: Option<ServiceSpec>,
+}
+
+#[derive(Default, Deserialize)]
+struct ServiceName {
+    name: Option<String>,
+    namespace: Option<String>,
+}
+
+impl ServiceAddress {
+    fn into_service(self) -> Service {
+        let ServiceName { name, namespace } = self.metadata;
+        let spec = self.spec.map(|spec| ServiceSpec {
+            cluster_ip: spec.cluster_ip,
+            ports: spec.ports,
+            ..ServiceSpec::default()
+        });
+        Service { metadata: ObjectMeta { name, namespace, ..ObjectMeta::default() }, spec, status: None }
+    }
 }
 
 #[cfg(test)]
@@ -360,5 +380,21 @@ mod tests {
         let mut sources = Sources::default();
         sources.insert_config_map("a", Some(ConfigMap { data: Some(data), ..ConfigMap::default() }));
         assert!(sources.bytes > SMALL_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn only_the_address_of_a_service_must_be_decodable() {
+        // Valid for kube-apiserver, but later than the types of this program can hold.
+        let metadata = json!({"name": "kubernetes", "managedFields": [{"time": "9999-12-31T23:59:59Z"}]});
+        let service = json!({"metadata": metadata, "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 443}]}});
+        let respond = move |request: Request<kube::client::Body>| {
+            let is_list = request.uri().path().ends_with("/services");
+            let body = if is_list { json!({"metadata": {}, "items": [service]}) } else { service.clone() };
+            std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(body.to_string()))))
+        };
+        let fetcher = Fetcher::new(Client::new(tower::service_fn(respond), "default"));
+        let found = fetcher.services("a", true).await.unwrap();
+        let addresses: Vec<_> = found.into_iter().filter_map(|service| service.spec?.cluster_ip).collect();
+        assert_eq!(addresses, ["10.0.0.1"; 2]);
     }
 }

@@ -33,6 +33,7 @@ use super::status;
 use super::stored;
 use super::unsupported::Rejection;
 use crate::container_setup::storage;
+use crate::pods::decoded::Decoded;
 use crate::probes::Probes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -447,7 +448,7 @@ impl Worker {
         self.is_failure_recorded = true;
     }
 
-    fn pods(&self, pod: &Pod) -> Api<Pod> {
+    fn pods(&self, pod: &Pod) -> Api<Decoded> {
         Api::namespaced(self.shared.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Backend, Caller};
 use crate::logs::{self, LogFile, LogOptions};
+use crate::pods::decoded::Decoded;
 use crate::pods::observed::{container_names, uid};
 use crate::static_pods::mirror;
 use api_client::key::escape;
@@ -116,14 +117,15 @@ pub(super) async fn pod_on_node(
     namespace: &str,
     name: &str,
 ) -> Result<Option<(Pod, Vec<String>)>, (StatusCode, String)> {
-    let pod = match Api::<Pod>::namespaced(backend.client.clone(), &escape(namespace)).get_opt(&escape(name)).await {
+    let pod = match Api::<Decoded>::namespaced(backend.client.clone(), &escape(namespace)).get_opt(&escape(name)).await
+    {
         // The API server denies a node access to pods of other nodes.
         Err(kube::Error::Api(status)) if status.code == 403 => None,
         pod => pod.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?,
     };
     let is_here =
         |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
-    let Some(pod) = pod.filter(is_here) else { return Ok(None) };
+    let Some(pod) = pod.and_then(Decoded::into_complete).filter(is_here) else { return Ok(None) };
     let (pod, names) = without_spec(pod);
     Ok(Some((mirror::resolve(backend.runtime.as_ref(), pod).await, names)))
 }

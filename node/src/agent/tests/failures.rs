@@ -95,6 +95,18 @@ async fn a_pod_that_cannot_be_decoded_does_not_keep_others_from_running() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn managed_fields_that_cannot_be_decoded_do_not_prevent_the_deletion_of_a_pod() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["metadata"]["managedFields"] = json!([{"time": "9999-12-31T23:59:59Z"}]);
+    delete(&mut pod);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    api.respond_at("/pods/p/status", pod);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["gracePeriodSeconds"] == 0)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_running_pod_that_cannot_be_decoded_survives_a_restart_of_the_agent() {
     let (runtime, mut broken) = (FaultyRuntime::new(), pod("broken"));
     broken["status"]["startTime"] = json!("9999-12-31T23:59:59Z");

@@ -97,7 +97,7 @@ impl Worker {
         let parameters = PatchParams::default();
         let request = tokio::time::timeout(API_MAX, pods.patch_status(name, &parameters, &patch));
         match self.removed.run_until_cancelled(request).await.ok_or(Failure::Interrupted)?? {
-            Ok(patched) => Ok(Some(patched)),
+            Ok(patched) => Ok(patched.into_complete()),
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(None),
             Err(error) => Err(error.into()),
         }

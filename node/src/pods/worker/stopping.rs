@@ -4,6 +4,7 @@ use super::{Failure, Outcome, RETRY, Shared, Worker, grace};
 use crate::api_request::API_MAX;
 use crate::container_setup::fields::find;
 use crate::hooks;
+use crate::pods::decoded::Decoded;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::termination_order::TerminationOrder;
 use crate::probes::handler::Target;
@@ -190,8 +191,9 @@ impl Worker {
             return Ok(false);
         }
         let (pods, name) = (self.pods(pod), pod.metadata.name.as_deref().unwrap_or_default());
-        let request = tokio::time::timeout(API_MAX, pods.get_metadata_opt(name));
+        let request = tokio::time::timeout(API_MAX, pods.get_opt(name));
         let live = self.removed.run_until_cancelled(request).await.ok_or(Failure::Interrupted)???;
+        let live = live.and_then(Decoded::into_complete);
         Ok(live.is_some_and(|live| live.metadata.uid == pod.metadata.uid && live.metadata.deletion_timestamp.is_none()))
     }
 

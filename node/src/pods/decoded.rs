@@ -11,10 +11,16 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 
 #[derive(Clone, Debug)]
-pub(super) struct Decoded {
-    pub(super) pod: Pod,
+pub(crate) struct Decoded {
+    pub(crate) pod: Pod,
     /// False if the pod could not be decoded. It then has only its name, namespace, UID and resourceVersion.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
+}
+
+impl Decoded {
+    pub(crate) fn into_complete(self) -> Option<Pod> {
+        self.is_complete.then_some(self.pod)
+    }
 }
 
 /// The parts of a pod that the agent reads.
