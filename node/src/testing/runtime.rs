@@ -43,6 +43,9 @@ pub(crate) struct FaultyRuntime {
     pub(crate) moved_tag: Option<(&'static str, &'static str)>,
     /// The log file of each listed container.
     pub(crate) log_path: String,
+    /// The size of each writable layer.
+    pub(crate) layer_bytes: u64,
+    pub(crate) mounted_folders: Option<MountedFolders>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
@@ -63,6 +66,8 @@ impl FaultyRuntime {
             extra_ip: None,
             moved_tag: None,
             log_path: String::new(),
+            layer_bytes: 0,
+            mounted_folders: None,
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
@@ -211,7 +216,11 @@ impl Runtime for FaultyRuntime {
 
     async fn writable_layer(&self, id: &str) -> Result<LayerUsage> {
         self.before("writable_layer").await?;
-        self.inner.writable_layer(id).await
+        Ok(LayerUsage { bytes: self.layer_bytes, ..self.inner.writable_layer(id).await? })
+    }
+
+    fn mounted_folders(&self, _container: &ContainerStatus) -> Option<MountedFolders> {
+        self.mounted_folders.clone()
     }
 
     async fn log(&self, id: &str) -> Result<String> {

@@ -96,15 +96,16 @@ async fn no_container_starts_after_an_eviction_has_interrupted_a_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn disk_usage_includes_containers_that_are_not_in_the_status() {
-    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
-    run_containers(&runtime, "p", &["c"], "web").await;
+    let (folder, mut runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    runtime.layer_bytes = 1000;
+    run_containers(&runtime, "p", &["c", "c"], "web").await;
     run_containers(&runtime, "other", &["d"], "web").await;
     let (options, real) = options(folder.path());
     let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
     let pod: Pod = serde_json::from_value(pod("p")).unwrap();
     let runtime: Arc<dyn Runtime> = Arc::new(runtime);
     let usage = setup.measure_pod(&pod, &runtime).await;
-    assert_eq!(Vec::from_iter(usage.layers.into_keys()), ["c"]);
+    assert_eq!(Vec::from_iter(usage.layers), [("c".to_owned(), 2000)], "the previous container counts, too");
 }
 
 #[tokio::test(start_paused = true)]

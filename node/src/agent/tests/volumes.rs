@@ -34,6 +34,23 @@ async fn the_volumes_of_a_pod_that_has_ended_are_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_network_files_of_a_pod_that_has_ended_are_emptied() {
+    let (folder, mut runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
+    let [sandbox, volumes] = ["sandbox", "volumes"].map(|name| folder.path().join(name));
+    runtime.mounted_folders = Some(node_cri::MountedFolders { sandbox, volumes });
+    let files = ["pods/p/etc-hosts", "sandbox/hostname", "sandbox/resolv.conf"].map(|name| folder.path().join(name));
+    for file in &files {
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(file, "written by a container").unwrap();
+    }
+    run_containers(&runtime, "p", &["c"], "web").await;
+    pod["status"]["phase"] = json!("Failed");
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| files.iter().all(|file| file.metadata().unwrap().len() == 0)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_is_stopped_without_an_update_of_its_volumes() {
     let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
     pod["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "x", "optional": true}}]);

@@ -48,17 +48,17 @@ impl Folders {
 }
 
 impl ContainerSetup {
-    /// Measures a pod with the newest container of each name. The status is only a fallback, because a pod can keep its containers
+    /// Measures a pod with all its containers, including previous ones. The status is only a fallback, because a pod can keep its containers
     /// out of it, for example with a long `postStart` hook.
     pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> Usage {
-        let mut listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
-        listed.sort_by_key(|one| (one.attempt, one.created_at));
-        let mut ids: BTreeMap<String, String> =
+        let listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
+        let mut unlisted: BTreeMap<String, String> =
             reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
+        listed.iter().for_each(|one| drop(unlisted.remove(&one.name)));
         let mounted = listed.iter().filter_map(|one| runtime.mounted_folders(one));
         let of_runtime = mounted.flat_map(|folders| [folders.sandbox, folders.volumes]).collect();
-        ids.extend(listed.into_iter().map(|one| (one.name, one.id)));
-        self.measure(Folders::of(self, pod, of_runtime), Vec::from_iter(ids), Arc::clone(runtime)).await.0
+        let ids = listed.into_iter().map(|one| (one.name, one.id)).chain(unlisted).collect();
+        self.measure(Folders::of(self, pod, of_runtime), ids, Arc::clone(runtime)).await.0
     }
 
     /// Measures a pod with its running containers. Also returns the duration of the measurement.
@@ -87,7 +87,7 @@ impl ContainerSetup {
         let mut usage = Usage::default();
         for (name, id) in containers {
             let layer = runtime.writable_layer(&id).await.unwrap_or_default();
-            usage.containers.insert(name, layer.bytes);
+            *usage.containers.entry(name).or_default() += layer.bytes;
             usage.inodes += layer.inodes;
         }
         // Ends the thread when this future is dropped.

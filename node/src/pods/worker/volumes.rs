@@ -103,11 +103,20 @@ impl Worker {
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         self.volumes = storage::State::default();
+        self.empty_network_files(pod, observed).await;
         // Concurrently: the removal of a container can take minutes, and can need the space of the volumes.
         let (removed, released) =
             tokio::join!(self.remove_containers_if_needed(pod, observed), self.release_volumes(pod));
         self.has_removed_volumes = released?;
         removed
+    }
+
+    async fn empty_network_files(&self, pod: &Pod, observed: &Observed) {
+        let Some(setup) = self.shared.setup.as_ref().filter(|_| !self.has_removed_volumes) else { return };
+        let mounted = observed.containers.iter().filter_map(|one| self.shared.runtime.mounted_folders(one));
+        if let Err(error) = setup.empty_network_files(pod, mounted.map(|folders| folders.sandbox).collect()).await {
+            tracing::warn!(pod = pod.metadata.name, %error, "failed to empty the network files of an ended pod");
+        }
     }
 
     /// Removes the containers and logs of a pod that has ended, under disk pressure or if its namespace is full.
