@@ -32,7 +32,7 @@ pub(crate) use policy::{Amount, Policy, Signal};
 
 /// Time between two checks. It is shorter than the kubelet's, so that eviction more often precedes the OOM killer.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Longest wait for an evicted pod after its grace period (kubelet: `podCleanupTimeout`).
+/// Longest wait for an evicted pod after its grace period (kubelet: `podCleanupTimeout`), and for the containers of ended pods.
 const CLEAN_UP_MAX: Duration = Duration::from_secs(30);
 
 /// Checks the node until the future is dropped.
@@ -99,6 +99,9 @@ impl Checker<'_> {
         shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
         let mut measured = None;
         if resource.is_disk() {
+            if tokio::time::timeout(CLEAN_UP_MAX, shared.roster.until_without_leftovers()).await.is_err() {
+                tracing::warn!("the containers of ended pods were not removed in time");
+            }
             let has_removed_images = first.files != Files::LogsAndVolumes && self.images.free(u64::MAX).await > 0;
             if self.tracker.postpones_eviction(has_removed_images) {
                 return;

@@ -50,6 +50,18 @@ pub(crate) fn overwrite(path: &Path, contents: &[u8], mode: u32) -> io::Result<(
     Ok(fchmod(&file, Mode::from_raw_mode(mode))?)
 }
 
+/// Empties a file that is mounted in containers, if it exists.
+///
+/// # Errors
+/// As [`overwrite`].
+pub(crate) fn empty(path: &Path) -> io::Result<()> {
+    let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    match openat(CWD, path, flags, Mode::empty()) {
+        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Reads the end of the regular file at `path` beneath `folder`, at most `bytes_max`.
 ///
 /// # Errors

@@ -386,20 +386,32 @@ impl Runtime for Client {
 
     async fn writable_layer(&self, id: &str) -> Result<LayerUsage> {
         let request = proto::ContainerStatsRequest { container_id: id.to_owned() };
-        let response = call(request, CALL_TIMEOUT, async |call| self.runtime().container_stats(call).await).await?;
-        let used = response.stats.and_then(|stats| stats.writable_layer).unwrap_or_default();
+        let stats = match call(request, CALL_TIMEOUT, async |call| self.runtime().container_stats(call).await).await {
+            Ok(response) => response.stats,
+            // containerd has the usage of an ended container only in the list.
+            Err(_) => {
+                let request = proto::ListContainerStatsRequest {
+                    filter: Some(proto::ContainerStatsFilter { id: id.to_owned() }),
+                };
+                call(request, CALL_TIMEOUT, async |call| self.runtime().list_container_stats(call).await)
+                    .await?
+                    .stats
+                    .pop()
+            }
+        };
+        let used = stats.and_then(|stats| stats.writable_layer).unwrap_or_default();
         Ok(LayerUsage {
             bytes: used.used_bytes.unwrap_or_default().value,
             inodes: used.inodes_used.unwrap_or_default().value,
         })
     }
 
-    fn mounted_folders(&self, container: &ContainerStatus) -> Option<MountedFolders> {
-        let importer = self.importer.as_ref()?;
-        Some(MountedFolders {
-            sandbox: importer.root().join("io.containerd.grpc.v1.cri/sandboxes").join(&container.sandbox_id),
-            volumes: written_files::volumes_folder(importer, &container.id),
-        })
+    fn sandbox_folder(&self, id: &str) -> Option<std::path::PathBuf> {
+        Some(self.importer.as_ref()?.root().join("io.containerd.grpc.v1.cri/sandboxes").join(id))
+    }
+
+    fn volumes_folder(&self, id: &str) -> Option<std::path::PathBuf> {
+        Some(written_files::volumes_folder(self.importer.as_ref()?, id))
     }
 
     async fn reopen_container_log(&self, id: &str) -> Result<()> {

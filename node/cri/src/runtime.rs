@@ -89,8 +89,14 @@ pub trait Runtime: Send + Sync + 'static {
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
     /// Returns the usage of the writable layer of a container.
     async fn writable_layer(&self, id: &str) -> Result<LayerUsage>;
-    /// `None` if the layout of the runtime's files is unknown.
-    fn mounted_folders(&self, _container: &ContainerStatus) -> Option<MountedFolders> {
+    /// The folder with `/etc/hostname` and `/etc/resolv.conf` of a sandbox, which its containers can write. `None` if the layout of
+    /// the runtime's files is unknown.
+    fn sandbox_folder(&self, _id: &str) -> Option<std::path::PathBuf> {
+        None
+    }
+    /// As [`Self::sandbox_folder`], with each `VOLUME` of a container's image that the pod does not mount itself. They are not part of
+    /// the writable layer.
+    fn volumes_folder(&self, _id: &str) -> Option<std::path::PathBuf> {
         None
     }
     /// Returns the log of a container, in the CRI log format. Only for runtimes that write no log files.

@@ -61,15 +61,6 @@ pub struct LayerUsage {
     pub inodes: u64,
 }
 
-/// The folders from which the runtime itself mounts writable files into a container. They are not part of the writable layer.
-#[derive(Clone, Debug)]
-pub struct MountedFolders {
-    /// Contains `/etc/hostname` and `/etc/resolv.conf` of the pod.
-    pub sandbox: std::path::PathBuf,
-    /// Contains each `VOLUME` of the image that the pod does not mount itself.
-    pub volumes: std::path::PathBuf,
-}
-
 /// The folder in which a runtime keeps images and writable layers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageStore {

@@ -135,7 +135,7 @@ async fn scenario(directory: &Path) {
     let output = client.exec_sync(&web, &chatter, STEP_MAX).await.unwrap();
     assert!(output.exit_code == 4 && output.stdout.starts_with(b"y\ny\n") && output.stdout.len() < 20_000);
 
-    let job = container("job", &["/bin/sh", "-c", "echo done; exit 7"]);
+    let job = container("job", &["/bin/sh", "-c", "busybox head -c 2000000 /dev/urandom >/file; echo done; exit 7"]);
     let job = client.create_container(&sandbox, &job, &pod).await.unwrap();
     client.start_container(&job).await.unwrap();
     let ended = until(|| ended(&client, &job)).await.unwrap();
@@ -143,6 +143,9 @@ async fn scenario(directory: &Path) {
     let log = std::fs::read_to_string(&ended.log_path).unwrap();
     assert_eq!(ended.log_path, logs.join("job/0.log").display().to_string());
     assert!(log.ends_with(" stdout F done\n"), "{log}");
+    // containerd measures layers every 10 s.
+    let layer = until(|| async { client.writable_layer(&job).await.ok().filter(|layer| layer.bytes > 1 << 20) });
+    assert!(layer.await.is_some(), "the layer of an ended container counts");
 
     // containerd is stopped with its supervisor. The pod keeps running, and the next containerd finds it.
     stop.cancel();

@@ -250,7 +250,7 @@ impl ContainerSetup {
     }
 }
 
-/// Fails if the pod's volume `name` cannot be the volume that its claim has now.
+/// Fails if the claim was replaced by one with another type of volume, or has the wrong volume mode.
 fn check_usable(root: &Path, pod: &Pod, name: &str, found: &Found) -> Result<(), String> {
     // Containers get the path of a CSI volume as soon as it has a record, even if nothing is mounted there.
     let is_replaced = if matches!(found.source, Bound::Remote(Remote::Csi(_))) {

@@ -23,6 +23,8 @@ pub struct Usage {
     pub containers: BTreeMap<String, u64>,
     /// The writable layers alone.
     pub layers: BTreeMap<String, u64>,
+    /// The writable layers of earlier containers with these names.
+    pub previous_layers: u64,
     /// Number of files and folders in the writable layers, the emptyDir volumes and the mounts of the runtime.
     pub inodes: u64,
     /// Those in the writable layers alone.
@@ -37,7 +39,7 @@ impl Usage {
         };
         let on_disk = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|one| !in_memory(one));
         let of_volumes: u64 = on_disk.filter_map(|volume| self.volumes.get(&volume.name)).sum();
-        self.files + of_volumes + self.containers.values().sum::<u64>()
+        self.files + of_volumes + self.previous_layers + self.containers.values().sum::<u64>()
     }
 }
 

@@ -74,7 +74,7 @@ impl Files {
     pub(super) fn used(self, pod: &Pod, usage: Usage, resource: Resource) -> Used {
         let (all, of_layers, containers) = match resource {
             Resource::Inodes => (usage.inodes, usage.layer_inodes, BTreeMap::new()),
-            _ => (usage.disk_bytes(pod), usage.layers.values().sum::<u64>(), usage.containers),
+            _ => (usage.disk_bytes(pod), usage.layers.values().sum::<u64>() + usage.previous_layers, usage.containers),
         };
         let total = match self {
             Self::All => all,

@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for Decoded {
         Ok(match serde_json::from_value(object) {
             Ok(pod) => Self { pod, is_complete: true },
             Err(error) => {
-                tracing::error!(namespace, pod = name, %error, "failed to decode a pod; keeping its last known state");
+                tracing::error!(namespace, pod = name, %error, "failed to decode a pod");
                 let metadata = ObjectMeta { name, namespace, uid, resource_version, ..ObjectMeta::default() };
                 Self { pod: Pod { metadata, ..Pod::default() }, is_complete: false }
             }

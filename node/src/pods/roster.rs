@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Interval at which [`Roster::termination`] and [`Roster::terminate`] check the entry of their pod.
+/// Interval at which the waiting methods of [`Roster`] check their entries.
 const STOP_POLL: Duration = Duration::from_millis(200);
 /// [`Roster::reclaim`] selects one in this many finished pods.
 const RECLAIM_DIVISOR: usize = 10;
@@ -219,6 +219,13 @@ impl Roster {
         for entry in kept {
             entry.leftovers = Leftovers::RemovalRequested(Instant::now());
             entry.wake.notify_one();
+        }
+    }
+
+    /// Waits until no pod that has ended keeps its containers, which they remove under disk pressure. Callers limit the time.
+    pub(crate) async fn until_without_leftovers(&self) {
+        while self.0.lock().values().any(|entry| entry.leftovers == Leftovers::Kept) {
+            tokio::time::sleep(STOP_POLL).await;
         }
     }
 

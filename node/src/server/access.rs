@@ -33,7 +33,7 @@ const RESULTS_MAX: usize = 1024;
 /// Concurrent reviews of each kind; further ones wait. Each client address has one at a time, because a stranger can send
 /// tokens whose review takes a second.
 const REVIEWS_MAX: usize = 4;
-/// The part of them for one IPv6 /64, in which a stranger has any number of addresses.
+/// Concurrent reviews per IPv6 /64, in which a stranger has any number of addresses.
 const NETWORK_REVIEWS_MAX: usize = REVIEWS_MAX / 2;
 /// Time limit of a review, including the wait. A cancelled one continues for at most this time after it was sent.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
@@ -56,7 +56,7 @@ impl Subject {
     /// True if the client has full access to this node. API servers have it, so that reviews for other clients cannot delay them.
     pub(super) fn is_administrator(&self, restrictions: Restrictions) -> bool {
         let is_in = |wanted: &str| self.groups.iter().any(|group| group == wanted);
-        is_in(ADMINISTRATORS) || is_in(KUBELET_CLIENTS) && !restrictions.reviews_kubelet_clients
+        is_in(ADMINISTRATORS) || (is_in(KUBELET_CLIENTS) && !restrictions.reviews_kubelet_clients)
     }
 }
 
@@ -67,7 +67,8 @@ pub struct Restrictions {
     pub rejects_tokens: bool,
     /// `enableDebuggingHandlers: false`. It also applies to administrators.
     pub rejects_debugging: bool,
-    /// True if [`KUBELET_CLIENTS`] need reviews, too. kube-apiserver accepts signing requests for that group.
+    /// True if [`KUBELET_CLIENTS`] need reviews, too. kube-apiserver accepts signing requests for that group, so it proves no
+    /// privilege there.
     pub reviews_kubelet_clients: bool,
 }
 

@@ -5,7 +5,7 @@ use node_cri::fake::{FakeRuntime, Options};
 use node_cri::*;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -45,7 +45,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) log_path: String,
     /// The size of each writable layer.
     pub(crate) layer_bytes: u64,
-    pub(crate) mounted_folders: Option<MountedFolders>,
+    /// Has a folder for each sandbox.
+    pub(crate) sandboxes_folder: Option<PathBuf>,
     /// The user namespace of each request for a sandbox or container.
     pub(crate) id_ranges: Arc<Mutex<Vec<Option<IdRange>>>>,
     /// The user name of each pull with credentials.
@@ -67,7 +68,7 @@ impl FaultyRuntime {
             moved_tag: None,
             log_path: String::new(),
             layer_bytes: 0,
-            mounted_folders: None,
+            sandboxes_folder: None,
             id_ranges: Arc::default(),
             pull_users: Arc::default(),
             created: Arc::default(),
@@ -219,8 +220,8 @@ impl Runtime for FaultyRuntime {
         Ok(LayerUsage { bytes: self.layer_bytes, ..self.inner.writable_layer(id).await? })
     }
 
-    fn mounted_folders(&self, _container: &ContainerStatus) -> Option<MountedFolders> {
-        self.mounted_folders.clone()
+    fn sandbox_folder(&self, id: &str) -> Option<PathBuf> {
+        Some(self.sandboxes_folder.as_ref()?.join(id))
     }
 
     async fn log(&self, id: &str) -> Result<String> {

@@ -22,8 +22,9 @@ pub(super) async fn the_folder_of_a_volume_in_an_image_is_known(client: &Client,
     let image = client.pull_image(&registry.tag("volume", &registry.image("", "TERM")), None).await.unwrap();
     let id = run(client, &sandbox, pod, "volume", image).await;
     client.exec_sync(&id, &["/bin/busybox", "touch", "/data/file"].map(str::to_owned), super::STEP_MAX).await.unwrap();
-    let folders = client.mounted_folders(&client.container_status(&id).await.unwrap()).unwrap();
-    assert!(std::fs::read_dir(folders.volumes).unwrap().any(|volume| volume.unwrap().path().join("file").exists()));
+    let volumes = client.volumes_folder(&id).unwrap();
+    assert!(std::fs::read_dir(volumes).unwrap().any(|volume| volume.unwrap().path().join("file").exists()));
+    assert!(client.sandbox_folder(&sandbox).unwrap().join("hostname").exists());
     remove_sandbox(client, &sandbox).await;
 }
 

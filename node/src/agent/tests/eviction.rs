@@ -96,16 +96,31 @@ async fn no_container_starts_after_an_eviction_has_interrupted_a_stop() {
 
 #[tokio::test(start_paused = true)]
 async fn disk_usage_includes_containers_that_are_not_in_the_status() {
-    let (folder, mut runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
-    runtime.layer_bytes = 1000;
-    run_containers(&runtime, "p", &["c", "c"], "web").await;
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    run_containers(&runtime, "p", &["c"], "web").await;
     run_containers(&runtime, "other", &["d"], "web").await;
     let (options, real) = options(folder.path());
     let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
     let pod: Pod = serde_json::from_value(pod("p")).unwrap();
     let runtime: Arc<dyn Runtime> = Arc::new(runtime);
     let usage = setup.measure_pod(&pod, &runtime).await;
-    assert_eq!(Vec::from_iter(usage.layers), [("c".to_owned(), 2000)], "the previous container counts, too");
+    assert_eq!(Vec::from_iter(usage.layers.into_keys()), ["c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn disk_usage_includes_previous_containers_and_sandboxes() {
+    let (folder, mut runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    (runtime.layer_bytes, runtime.sandboxes_folder) = (1000, Some(folder.path().to_owned()));
+    let old = runtime.inner.run_pod_sandbox(&SandboxConfig { uid: "p".into(), attempt: 7, ..Default::default() }).await;
+    let old = folder.path().join(old.unwrap());
+    std::fs::create_dir(&old).unwrap();
+    std::fs::write(old.join("resolv.conf"), vec![1; 1 << 20]).unwrap();
+    run_containers(&runtime, "p", &["c", "c"], "web").await;
+    let (options, real) = options(folder.path());
+    let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+    let pod: Pod = serde_json::from_value(pod("p")).unwrap();
+    let usage = setup.measure_pod(&pod, &(Arc::new(runtime) as Arc<dyn Runtime>)).await;
+    assert_eq!((usage.files >> 20, usage.disk_bytes(&pod) - usage.files, usage.layers["c"]), (1, 2000, 1000));
 }
 
 #[tokio::test(start_paused = true)]
@@ -275,6 +290,21 @@ async fn disk_pressure_removes_the_containers_of_pods_that_have_ended() {
     run_containers(&runtime, "p", &["c"], "exit:0").await;
     let _agent = start_under_disk_pressure(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
     until(|| runtime.inner.list_containers(None).now_or_never().unwrap().unwrap().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_pod_is_evicted_while_ended_pods_remove_their_containers() {
+    let (runtime, mut ended, mut running) = (FaultyRuntime::new(), pod("ended"), pod("p"));
+    running["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c"}]});
+    ended["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c"}]});
+    run_containers(&runtime, "ended", &["c"], "exit:0").await;
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("remove_container", Fault::Takes(Duration::from_secs(20)));
+    let api = FakeApi::new([("nodes", node()), ("pods", ended), ("pods", running)]);
+    let _agent = start_under_disk_pressure(&api, &runtime).await;
+    let is_evicted = |write: &Write| write.body["message"].as_str().is_some_and(|text| text.contains("was low on"));
+    until(|| api.writes().iter().any(is_evicted)).await;
+    assert_eq!(runtime.inner.list_containers(Some("ended")).await.unwrap().len(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,18 +36,25 @@ async fn the_volumes_of_a_pod_that_has_ended_are_removed() {
 #[tokio::test(start_paused = true)]
 async fn the_network_files_of_a_pod_that_has_ended_are_emptied() {
     let (folder, mut runtime, mut pod) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), pod("p"));
-    let [sandbox, volumes] = ["sandbox", "volumes"].map(|name| folder.path().join(name));
-    runtime.mounted_folders = Some(node_cri::MountedFolders { sandbox, volumes });
-    let files = ["pods/p/etc-hosts", "sandbox/hostname", "sandbox/resolv.conf"].map(|name| folder.path().join(name));
-    for file in &files {
+    runtime.sandboxes_folder = Some(folder.path().to_owned());
+    // The sandbox has no containers left.
+    run_containers(&runtime, "p", &[], "web").await;
+    let sandbox = folder.path().join(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    let files = [folder.path().join("pods/p/etc-hosts"), sandbox.join("hostname"), sandbox.join("resolv.conf")];
+    let volume = folder.path().join("pods/p/volumes/kubernetes.io~empty-dir/v/file");
+    for file in files.iter().chain([&volume]) {
         std::fs::create_dir_all(file.parent().unwrap()).unwrap();
         std::fs::write(file, "written by a container").unwrap();
     }
-    run_containers(&runtime, "p", &["c"], "web").await;
+    let lease = crate::testing::Lease::take(&files[0]);
     pod["status"]["phase"] = json!("Failed");
     let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
     start(api.client(), options(folder.path()).0, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
-    until(|| files.iter().all(|file| file.metadata().unwrap().len() == 0)).await;
+    let are_empty = || files.each_ref().map(|file| file.metadata().unwrap().len() == 0);
+    until(|| !volume.exists()).await;
+    assert_eq!(are_empty(), [false, true, true], "the lease delays nothing else");
+    drop(lease);
+    until(|| are_empty() == [true; 3]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,12 @@
 //! Finds and removes the folders of pods.
 
 use crate::container_setup::{ContainerSetup, HOSTS_FILE};
+use crate::files;
 use crate::logs::folders;
 use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::{SUB_PATHS, VOLUMES, mounts, pod_folder};
 use k8s_openapi::api::core::v1::Pod;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -59,15 +59,11 @@ impl ContainerSetup {
 
     /// Empties `/etc/hosts` of a pod that has ended, and `/etc/hostname` and `/etc/resolv.conf` in these folders of its sandboxes.
     /// Its containers can have filled the disk with them, and the files stay until the pod is deleted.
-    pub(crate) async fn empty_network_files(&self, pod: &Pod, sandboxes: BTreeSet<PathBuf>) -> io::Result<()> {
+    pub(crate) async fn empty_network_files(&self, pod: &Pod, sandboxes: Vec<PathBuf>) -> io::Result<()> {
         let hosts = pod_folder(&self.settings().root, uid(pod)).join(HOSTS_FILE);
         let of_sandboxes =
             sandboxes.into_iter().flat_map(|folder| ["hostname", "resolv.conf"].map(|name| folder.join(name)));
-        let empty = |file| match fs::File::options().write(true).truncate(true).open(file) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        };
-        blocking(move || of_sandboxes.chain([hosts]).map(empty).fold(Ok(()), Result::and)).await
+        blocking(move || of_sandboxes.chain([hosts]).map(|file| files::empty(&file)).fold(Ok(()), Result::and)).await
     }
 
     /// Lists the folders of all pods of this node.

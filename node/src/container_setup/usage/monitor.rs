@@ -27,7 +27,7 @@ struct Folders {
     volumes: Vec<(String, PathBuf)>,
     logs: PathBuf,
     files: [PathBuf; 2],
-    /// See [`node_cri::MountedFolders`].
+    /// See [`Runtime::sandbox_folder`] and [`Runtime::volumes_folder`].
     of_runtime: BTreeSet<PathBuf>,
 }
 
@@ -51,12 +51,16 @@ impl ContainerSetup {
     /// Measures a pod with all its containers, including previous ones. The status is only a fallback, because a pod can keep its containers
     /// out of it, for example with a long `postStart` hook.
     pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> Usage {
-        let listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
+        let mut listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
+        listed.sort_by_key(|one| (one.attempt, one.created_at));
+        let sandboxes = runtime.list_pod_sandboxes(Some(uid(pod))).await.unwrap_or_default();
+        let of_sandboxes = sandboxes.iter().filter_map(|one| runtime.sandbox_folder(&one.id));
+        let of_runtime = of_sandboxes.chain(listed.iter().filter_map(|one| runtime.volumes_folder(&one.id))).collect();
         let mut unlisted: BTreeMap<String, String> =
             reported(pod).map(|(id, status)| (status.name.clone(), id.to_owned())).collect();
-        listed.iter().for_each(|one| drop(unlisted.remove(&one.name)));
-        let mounted = listed.iter().filter_map(|one| runtime.mounted_folders(one));
-        let of_runtime = mounted.flat_map(|folders| [folders.sandbox, folders.volumes]).collect();
+        for one in &listed {
+            unlisted.remove(&one.name);
+        }
         let ids = listed.into_iter().map(|one| (one.name, one.id)).chain(unlisted).collect();
         self.measure(Folders::of(self, pod, of_runtime), ids, Arc::clone(runtime)).await.0
     }
@@ -70,12 +74,12 @@ impl ContainerSetup {
     ) -> (Usage, Duration) {
         let containers = observed.running().map(|one| (one.name.clone(), one.id.clone())).collect();
         // This result is compared with the limits. As with the kubelet, a `VOLUME` does not count: databases keep their data there.
-        let of_runtime = observed.running().filter_map(|one| Some(runtime.mounted_folders(one)?.sandbox)).collect();
+        let of_runtime = observed.running().filter_map(|one| runtime.sandbox_folder(&one.sandbox_id)).collect();
         self.measure(Folders::of(self, pod, of_runtime), containers, Arc::clone(runtime)).await
     }
 
     /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
-    /// a container that has just ended, count as 0.
+    /// a container that has just been removed, count as 0. `containers` are names and IDs, oldest first.
     async fn measure(
         &self,
         folders: Folders,
@@ -87,7 +91,7 @@ impl ContainerSetup {
         let mut usage = Usage::default();
         for (name, id) in containers {
             let layer = runtime.writable_layer(&id).await.unwrap_or_default();
-            *usage.containers.entry(name).or_default() += layer.bytes;
+            usage.previous_layers += usage.containers.insert(name, layer.bytes).unwrap_or(0);
             usage.inodes += layer.inodes;
         }
         // Ends the thread when this future is dropped.

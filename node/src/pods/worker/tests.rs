@@ -53,6 +53,29 @@ async fn a_failed_removal_of_the_volumes_of_an_ended_pod_is_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn later_disk_pressure_removes_the_containers_of_an_ended_pod_whose_volumes_hang() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    std::fs::create_dir_all(crate::volumes::volume_folder(folder.path(), "p", "image", "i")).unwrap();
+    runtime.inject("unmount_image", crate::testing::runtime::Fault::Hangs);
+    let (options, real) = crate::testing::options(folder.path());
+    let setup = Some(Arc::new(ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real)));
+    let shared = Arc::new(Shared { setup, runtime: Arc::new(runtime.clone()), ..shared(folder.path()) });
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(json!({"metadata": {"uid": "p"}})).unwrap());
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(Arc::clone(&shared), receiver, None, Arc::default(), CancellationToken::new());
+    let sandbox = node_cri::SandboxConfig { uid: "p".into(), ..Default::default() };
+    let sandbox_id = shared.runtime.run_pod_sandbox(&sandbox).await.unwrap();
+    shared.runtime.create_container(&sandbox_id, &Default::default(), &sandbox).await.unwrap();
+    let observed = Observed::read(&runtime, "p").await.unwrap();
+    let mut removal = Box::pin(worker.remove_volumes(&pod, &observed));
+    for has_pressure in [false, true] {
+        shared.state.send_modify(|state| state.pressure.disk = has_pressure);
+        assert!(tokio::time::timeout(Duration::from_secs(10), &mut removal).await.is_err());
+        assert_eq!(runtime.was_called("remove_container"), has_pressure);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_that_keeps_failing_is_retried_with_a_back_off() {
     let folder = tempfile::tempdir().unwrap();
     let (options, real) = crate::testing::options(folder.path());

@@ -13,6 +13,7 @@ use node_cri::ContainerState;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 /// Time that work in volumes gets after the deletion or eviction of its pod. Work that does not hang ends within it, and is
 /// therefore not interrupted halfway.
@@ -103,26 +104,41 @@ impl Worker {
     /// occupy disk and memory.
     pub(super) async fn remove_volumes(&mut self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         self.volumes = storage::State::default();
-        self.empty_network_files(pod, observed).await;
+        let is_emptied = self.empty_network_files(pod, observed).await;
+        self.shared.roster.set_has_leftovers(uid(pod), !observed.containers.is_empty());
+        let is_released = CancellationToken::new();
+        let release = async {
+            let _guard = is_released.drop_guard_ref();
+            self.release_volumes(pod).await
+        };
+        let remove = async {
+            // The release can hang, and disk pressure can begin meanwhile.
+            is_released.run_until_cancelled(self.until_disk_pressure()).await;
+            self.remove_containers_if_needed(pod, observed).await
+        };
         // Concurrently: the removal of a container can take minutes, and can need the space of the volumes.
-        let (removed, released) =
-            tokio::join!(self.remove_containers_if_needed(pod, observed), self.release_volumes(pod));
-        self.has_removed_volumes = released?;
+        let (removed, released) = tokio::join!(remove, release);
+        self.has_removed_volumes = released? && is_emptied;
         removed
     }
 
-    async fn empty_network_files(&self, pod: &Pod, observed: &Observed) {
-        let Some(setup) = self.shared.setup.as_ref().filter(|_| !self.has_removed_volumes) else { return };
-        let mounted = observed.containers.iter().filter_map(|one| self.shared.runtime.mounted_folders(one));
-        if let Err(error) = setup.empty_network_files(pod, mounted.map(|folders| folders.sandbox).collect()).await {
-            tracing::warn!(pod = pod.metadata.name, %error, "failed to empty the network files of an ended pod");
-        }
+    async fn until_disk_pressure(&self) {
+        // It cannot fail, because `self` has the sender.
+        let _ = self.shared.state.subscribe().wait_for(|state| state.pressure.disk).await;
+    }
+
+    /// Returns false if a file could not be emptied.
+    async fn empty_network_files(&self, pod: &Pod, observed: &Observed) -> bool {
+        let Some(setup) = self.shared.setup.as_ref().filter(|_| !self.has_removed_volumes) else { return true };
+        let folders = observed.sandboxes.iter().filter_map(|one| self.shared.runtime.sandbox_folder(&one.id));
+        let Err(error) = setup.empty_network_files(pod, folders.collect()).await else { return true };
+        tracing::warn!(pod = pod.metadata.name, %error, "failed to empty the network files of an ended pod; retrying");
+        false
     }
 
     /// Removes the containers and logs of a pod that has ended, under disk pressure or if its namespace is full.
     async fn remove_containers_if_needed(&self, pod: &Pod, observed: &Observed) -> Result<(), Failure> {
         let roster = &self.shared.roster;
-        roster.set_has_leftovers(uid(pod), !observed.containers.is_empty());
         if observed.containers.is_empty() {
             return Ok(());
         }
