@@ -98,15 +98,9 @@ impl Strategy for Service {
         }
     }
 
-    /// Unlike kube-apiserver, this stores no condition without a time, because controllers, service proxy and DNS could not decode
-    /// the Service. The time is constant, so that repeating a write changes nothing.
     fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         keep_all_but_status(new, old);
-        for condition in api_machinery::value::items_mut(new, &["status", "conditions"]) {
-            if let Some(time) = condition.get_mut("lastTransitionTime").filter(|time| time.is_null()) {
-                *time = json!("1970-01-01T00:00:00Z");
-            }
-        }
+        add_condition_times(new);
     }
 
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
@@ -171,6 +165,16 @@ impl Strategy for Service {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         columns::row(object, now)
+    }
+}
+
+/// Gives each condition a time. Unlike kube-apiserver, this server stores none without one, because controllers, service proxy and DNS
+/// could not decode the Service. The time is constant, so that repeating a write changes nothing.
+pub fn add_condition_times(service: &mut Value) {
+    for condition in api_machinery::value::items_mut(service, &["status", "conditions"]) {
+        if let Some(time) = condition.get_mut("lastTransitionTime").filter(|time| time.is_null()) {
+            *time = json!("1970-01-01T00:00:00Z");
+        }
     }
 }
 

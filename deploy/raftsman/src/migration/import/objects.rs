@@ -6,6 +6,8 @@ use crate::migration::layout::{self, ROOT};
 use anyhow::{Context, Result, bail, ensure};
 use api::registry::Strategy;
 use api::resources::core::pod::size_reserve::LIFECYCLE_BYTES;
+use api_machinery::schema::Schema;
+use api_machinery::structural::OBJECT_META;
 use api_machinery::{codec, meta, value};
 use api_storage::{EncryptionConfig, NewObject, Resource, offline};
 use serde_json::Value;
@@ -85,7 +87,7 @@ pub(super) fn convert(
     ensure!(problems.is_empty() && beyond_limits.is_empty(), report(&problems, beyond_limits));
     let Converter { cluster, mut warnings, with_unknown_fields, .. } = converter;
     warnings.extend(with_unknown_fields.into_iter().map(|(resource, (first, count))| {
-        format!("{resource}: dropped fields that this release lacks in {count} objects; first {first}")
+        format!("{resource}: dropped unknown fields (objects: {count}); example: {first}")
     }));
     Ok(Converted { contents, cluster, warnings })
 }
@@ -102,6 +104,15 @@ fn report(problems: &Problems, beyond_limits: Vec<String>) -> String {
     lines.extend(beyond_limits);
     // A reason can contain text of the object.
     lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n")
+}
+
+/// Decodes a custom object. kube-apiserver accepts times in its metadata that would fail the lists of metadata in protobuf here.
+fn decode_custom(json: &[u8]) -> Result<Value> {
+    let (mut object, schema) = (codec::decode_json(json)?, Schema::built_in());
+    if let (Some(definition), Some(metadata)) = (schema.named(OBJECT_META), object.get_mut("metadata")) {
+        definition.conform(schema, metadata).map_err(|error| BeyondLimit(format!("invalid metadata: {error}")))?;
+    }
+    Ok(object)
 }
 
 /// A key as a word for bash, without control characters. Tenants choose the names, and an administrator copies the key into a command.
@@ -147,7 +158,7 @@ impl<'a> Converter<'a> {
         };
         let (mut object, unknown) = match kind {
             Some(kind) => versions::decode(*kind, &plain)?,
-            None => (codec::decode_json(&plain)?, None),
+            None => (decode_custom(&plain)?, None),
         };
         if let Some(unknown) = unknown {
             let first = || (format!("{}: {unknown}", quote(&pair.key)), 0);
@@ -249,10 +260,34 @@ mod tests {
         assert_eq!(
             convert(contents, None, &[]).unwrap().warnings,
             [
-                "namespaces: dropped fields that this release lacks in 1 objects; first /registry/namespaces/b: \
+                "namespaces: dropped unknown fields (objects: 1); example: /registry/namespaces/b: \
                  unknown field 16 of io.k8s.api.core.v1.Namespace",
-                "secrets: dropped fields that this release lacks in 2 objects; first /registry/secrets/n/a: unknown field \"new\"",
+                "secrets: dropped unknown fields (objects: 2); example: /registry/secrets/n/a: unknown field \"new\"",
             ]
         );
+    }
+
+    /// Returns the stored form of an object, as text.
+    fn stored(converter: &mut Converter<'_>, key: &str, object: &Value) -> Result<String> {
+        let pair = KeyValue { key: key.to_owned().into(), value: object.to_string().into(), ..KeyValue::default() };
+        Ok(String::from_utf8_lossy(&converter.convert(&pair)?.value).into_owned())
+    }
+
+    #[test]
+    fn the_metadata_of_a_custom_object_must_be_valid() {
+        // kube-apiserver accepts this time.
+        let metadata = json!({"name": "a", "managedFields": [{"time": "9999-12-31T23:59:59Z"}]});
+        let mut converter = Converter::new(None);
+        converter.define(&json!({"spec": {"group": "g.io", "names": {"plural": "things", "kind": "Thing"}}})).unwrap();
+        let error = stored(&mut converter, "/registry/g.io/things/a", &json!({"metadata": metadata})).unwrap_err();
+        assert!(error.is::<BeyondLimit>() && error.to_string().starts_with("invalid metadata"), "{error:#}");
+    }
+
+    #[test]
+    fn the_conditions_of_a_service_get_a_time() {
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "a", "namespace": "n"},
+            "status": {"conditions": [{"type": "A", "status": "True"}]}});
+        let stored = stored(&mut Converter::new(None), "/registry/services/specs/n/a", &service).unwrap();
+        assert!(stored.contains(r#""lastTransitionTime":"1970-01-01T00:00:00Z""#), "{stored}");
     }
 }

@@ -47,7 +47,10 @@ pub(super) fn decode(kind: &dyn Strategy, bytes: &[u8]) -> Result<(Value, Option
     kind.default(&mut object);
     match info.kind {
         "CustomResourceDefinition" => check_definition(&object)?,
-        "Service" => add_cluster_ips(&mut object),
+        "Service" => {
+            add_cluster_ips(&mut object);
+            api::resources::core::service::add_condition_times(&mut object);
+        }
         _ => {}
     }
     Ok((object, unknown))
