@@ -117,7 +117,8 @@ async fn the_authorities_of_three_servers_are_replaced_without_a_failed_request(
     servers.start(down)?;
     servers.until_ready(down).await?;
     // Continues the exchange instead of beginning another one.
-    servers.run(other, &["certificate", "rotate-ca"])?;
+    let printed = servers.run(other, &["certificate", "rotate-ca"])?;
+    ensure!(printed.contains("continuing an earlier rotation"), "{printed}");
     let token = servers.run(other, &["token", "create"])?;
     create(&old[0], "with-the-old-authority").await?;
     stop_old.store(true, Ordering::Relaxed);

@@ -78,6 +78,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         Command::RotateCa { lifetime: text, .. } => {
             let lifetime = text.as_deref().map(lifetime).transpose()?.unwrap_or(AUTHORITY_LIFETIME);
             println!("until --remove-old, a holder of the old keys who reaches the store can read the new ones");
+            if request(&data_dir, &Request::Authorities(Change::None))?.authorities.is_some() {
+                println!(
+                    "continuing an earlier rotation, with its CAs and their lifetime. Certificates from after its start stay valid;"
+                );
+                println!("to revoke one of them, finish this rotation with --remove-old and then rotate again");
+            }
             let begin = Change::Begin { lifetime_seconds: lifetime.as_secs() };
             let is_done = |progress: Option<&Progress>| {
                 progress.is_some_and(|progress| progress.phase > Phase::Trust && progress.waiting_for.is_empty())
@@ -85,7 +91,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             follow(&data_dir, begin, is_done)?;
             println!("all servers use certificates of the new CAs, and still trust the old ones.");
             println!("Give the new {} to its users, and restart", crate::kubeconfig::path(&data_dir).display());
-            println!("pods and kubelets that read the CA only at their start. Then run:\n");
+            println!(
+                "pods that read the CA only at their start. Kubelets need new files: see deploy/MACHINES.md. Then run:\n"
+            );
             println!("  raftsman certificate rotate-ca --remove-old");
             Ok(())
         }

@@ -45,7 +45,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
         return Ok((settings.or(Settings::read(&joined)?), true));
     }
     let Some(address) = settings.join.clone() else { return Ok((settings, false)) };
-    // It would win over the members that the cluster sends.
+    // `initial-cluster` would override the members that the cluster sends.
     ensure!(
         settings.initial_cluster.is_none(),
         "--join gets the members from the cluster: remove initial-cluster from the settings"
@@ -176,8 +176,14 @@ fn save(data_dir: &Path, response: &Response) -> Result<()> {
         Pki::open(&pki)?.delete_leaves()?;
     }
     for name in OPTIONAL_FILES {
-        if let Some(content) = response.files.get(name) {
-            files::write_public(&pki.join(name), content.as_bytes())?;
+        let path = pki.join(name);
+        match response.files.get(name) {
+            Some(content) => files::write_public(&path, content.as_bytes())?,
+            // From a rotation that has ended since this server was a member.
+            None if path.exists() => {
+                std::fs::remove_file(&path).with_context(|| format!("failed to remove {}", path.display()))?
+            }
+            None => {}
         }
     }
     if let Some(content) = response.files.get(ENCRYPTION_FILE) {

@@ -261,6 +261,7 @@ async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() 
     let pki = Pki::of_server(&path("b")).unwrap();
     pki.ensure_server("b", &[]).unwrap();
     assert!(pki.accepts("store-ca", "b.store") && pki.accepts("ca", "admin"));
+    assert!(pki.cross_signed("ca").is_none() && pki.cross_signed("store-ca").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
