@@ -29,7 +29,7 @@ pub(crate) use log::Log;
 pub use log::{Config as LogConfig, Format, Mode};
 use objects::Budget;
 pub use policy::Policy;
-pub(crate) use record::{Ending, OfExtension, Record};
+pub(crate) use record::{Ending, ExtensionResponse, Record};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub struct Audit {
     /// Lets one long copy at a time be converted to JSON, and users take turns. `copies` limits the queue.
     conversions: FairSemaphore,
     closing: CancellationToken,
-    /// Each [`Record`] has a token.
+    /// Tracks unfinished records, so that [`Self::close`] can wait for them.
     records: TaskTracker,
 }
 

@@ -45,9 +45,9 @@ pub const DIAL_TIMEOUT: Duration = Duration::from_secs(7);
 const REPLACEMENT_MAX: Duration = Duration::from_secs(3);
 /// Time in which the target must accept the last bytes of a caller that is gone. The limits per user no longer count the connection.
 const ABANDONED_MAX: Duration = Duration::from_secs(30);
-/// Such connections of one owner, to all nodes. Their buffers count as memory of the machines, not of the owner.
+/// Abandoned connections per owner, across all nodes. Their buffers count as memory of the machines, not of the owner.
 const ABANDONED_PER_OWNER_MAX: usize = 32;
-/// Replaces [`ABANDONED_MAX`] for further connections.
+/// Time limit of the abandoned connections beyond [`ABANDONED_PER_OWNER_MAX`].
 const ABANDONED_MIN: Duration = Duration::from_secs(1);
 /// Age at which a spare connection is replaced. Credentials are checked only when it is opened, and can expire.
 const SPARE_AGE_MAX: Duration = Duration::from_secs(60 * 60);
@@ -196,7 +196,7 @@ impl Agent {
 }
 
 impl Abandoned {
-    /// Waits until a connection of this owner must end, whose caller is gone.
+    /// Waits until an abandoned connection must be closed.
     async fn wait(&self, owner: &str) {
         // Most connections end in this time, and are never counted.
         tokio::time::sleep(ABANDONED_MIN).await;

@@ -9,11 +9,11 @@ use api_machinery::{meta, value};
 use api_storage::ReadRevision;
 use serde_json::{Value, json};
 
-/// With this annotation, kube-controller-manager offers a volume to all namespaces if its claim is bound to another one.
+/// With this annotation, kube-controller-manager offers a volume to all namespaces if its claim is bound to another volume.
 const BOUND_BY_CONTROLLER: [&str; 3] = ["metadata", "annotations", "pv.kubernetes.io/bound-by-controller"];
 
 /// Removes [`BOUND_BY_CONTROLLER`] if a machine adds it. This is no error, because agents of earlier releases set it.
-pub(super) fn keep_reserved(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
+pub(super) fn drop_bound_by_controller(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
     if node_of(kind, cx).is_some() && old.is_none_or(|old| value::str_at(old, &BOUND_BY_CONTROLLER).is_none()) {
         value::remove(new, &BOUND_BY_CONTROLLER);
     }

@@ -2,7 +2,7 @@
 //! front-proxy certificate.
 
 use super::Route;
-use crate::audit::OfExtension;
+use crate::audit::ExtensionResponse;
 use crate::auth::UserInfo;
 use crate::filters::audit_id::AUDIT_ID;
 use crate::filters::body_limit;
@@ -58,7 +58,7 @@ pub(crate) async fn serve(
         client::forwarded(response).map_err(forward::unreachable)?.map(Body::boxed)
     };
     // kube-apiserver does not record these bodies, so audit policies have no exceptions for the credentials that extensions issue.
-    response.extensions_mut().insert(OfExtension);
+    response.extensions_mut().insert(ExtensionResponse);
     Ok(forward::without_redirect(response))
 }
 

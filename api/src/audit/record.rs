@@ -206,7 +206,7 @@ impl Record {
         let code = response.status().as_u16();
         let whole = response.body().whole();
         let status = whole.as_ref().and_then(|body| objects::status(response.headers(), body));
-        let is_of_extension = response.extensions().get::<OfExtension>().is_some();
+        let is_of_extension = response.extensions().get::<ExtensionResponse>().is_some();
         // Streams have no object, but errors instead of a stream do.
         let wants_object =
             self.settings.level == Level::RequestResponse && (!is_long_running || status.is_some()) && !is_of_extension;
@@ -221,7 +221,7 @@ impl Record {
         }
         // The response of an extension has no minimum rate, so a client could withhold its event by not reading it.
         let is_session = is_long_running || response.status() == StatusCode::SWITCHING_PROTOCOLS;
-        if whole.is_some() || is_of_extension && !is_session {
+        if whole.is_some() || (is_of_extension && !is_session) {
             self.finish(Stage::ResponseComplete).await;
             return response;
         }
@@ -286,7 +286,7 @@ impl std::fmt::Debug for Record {
 
 /// Marks the response of an extension API server. Its body is not recorded at any level.
 #[derive(Clone)]
-pub(crate) struct OfExtension;
+pub(crate) struct ExtensionResponse;
 
 /// Keeps the record of a response that is produced while it is sent.
 pub(crate) struct Ending {

@@ -1,4 +1,4 @@
-//! Ends the streams of gRPC that would otherwise stay open for as long as their clients want.
+//! Ends open gRPC streams when the member stops or loses its leader.
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};

@@ -68,8 +68,8 @@ fn advice_for_empty_cluster(data_dir: &Path, traces: &[String]) -> String {
     let (dir, traces) = (data_dir.display(), traces.join(" "));
     // Revisions begin again, so the watches of running clients would stay silent.
     format!(
-        "to start an empty cluster, run `raftsman stop-containers --data-dir {dir}`, move these away, and after the start restart all \
-         agents and other clients: {traces}"
+        "to start an empty cluster, run `raftsman stop-containers --data-dir {dir}`, move {traces} away, start the server, and \
+         restart all agents and other clients"
     )
 }
 

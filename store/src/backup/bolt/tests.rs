@@ -61,7 +61,7 @@ fn buckets_of_any_size_are_read_back() {
 /// bbolt panics when it rebalances the only child of a branch.
 #[test]
 fn each_branch_has_at_least_two_children() {
-    // A leaf has room for one of these pairs, and a branch for three keys.
+    // A leaf holds one of these pairs, and a branch three keys.
     let pair = |number: u8| (vec![number; 20_000], vec![0; 20_000]);
     for count in 1..=14 {
         let pairs: Pairs = (0..count).map(pair).collect();
