@@ -46,6 +46,7 @@ pub(crate) async fn run(shared: Arc<Shared>, images: Arc<Collector>) {
         evicting: &evicting,
         checks_disks,
         tracker: Tracker::default(),
+        removal_deadline: None,
     });
     tokio::join!(for_disks.run(), for_others.run());
 }
@@ -59,6 +60,8 @@ struct Checker<'a> {
     evicting: &'a Mutex<()>,
     checks_disks: bool,
     tracker: Tracker,
+    /// See [`Self::wait_for_ended_pods`].
+    removal_deadline: Option<Instant>,
 }
 
 impl Checker<'_> {
@@ -71,6 +74,8 @@ impl Checker<'_> {
                 self.shared.roster.wake_ended();
             } else if let Some(shortage) = shortage {
                 self.reclaim(&shortage).await;
+            } else {
+                self.removal_deadline = None;
             }
             tokio::time::sleep(PERIOD).await;
         }
@@ -93,15 +98,22 @@ impl Checker<'_> {
         (own, shortage)
     }
 
+    /// Waits until ended pods have removed their containers. A removal that hangs delays only one eviction of a shortage.
+    async fn wait_for_ended_pods(&mut self) {
+        let deadline = *self.removal_deadline.get_or_insert_with(|| Instant::now() + CLEAN_UP_MAX);
+        match tokio::time::timeout_at(deadline, self.shared.roster.until_without_leftovers()).await {
+            Ok(()) => self.removal_deadline = None,
+            Err(_) => tracing::warn!("the containers of ended pods were not removed in time"),
+        }
+    }
+
     /// Removes unused images, or evicts one pod.
     async fn reclaim(&mut self, first: &Shortage) {
         let (shared, evicting, resource) = (self.shared, self.evicting, first.signal.resource());
         shared.recorder.node_warning("EvictionThresholdMet", format!("Attempting to reclaim {}", resource.name()));
         let mut measured = None;
         if resource.is_disk() {
-            if tokio::time::timeout(CLEAN_UP_MAX, shared.roster.until_without_leftovers()).await.is_err() {
-                tracing::warn!("the containers of ended pods were not removed in time");
-            }
+            self.wait_for_ended_pods().await;
             let has_removed_images = first.files != Files::LogsAndVolumes && self.images.free(u64::MAX).await > 0;
             if self.tracker.postpones_eviction(has_removed_images) {
                 return;

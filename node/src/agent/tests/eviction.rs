@@ -308,6 +308,30 @@ async fn no_pod_is_evicted_while_ended_pods_remove_their_containers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removal_that_hangs_delays_only_the_first_eviction() {
+    let (runtime, mut ended) = (FaultyRuntime::new(), pod("ended"));
+    ended["status"] = json!({"phase": "Succeeded", "containerStatuses": [{"name": "c"}]});
+    let [mut first, mut second] = ["a", "b"].map(pod);
+    for running in [&mut first, &mut second] {
+        running["status"] = json!({"phase": "Running", "containerStatuses": [{"name": "c"}]});
+    }
+    for (uid, image) in [("ended", "exit:0"), ("a", "web"), ("b", "web")] {
+        run_containers(&runtime, uid, &["c"], image).await;
+    }
+    runtime.inject("remove_container", Fault::Hangs);
+    let api = FakeApi::new([("nodes", node()), ("pods", ended), ("pods", first), ("pods", second)]);
+    let _agent = start_under_disk_pressure(&api, &runtime).await;
+    let is_running = |uid| {
+        runtime.inner.list_containers(Some(uid)).now_or_never().unwrap().unwrap()[0].state == ContainerState::Running
+    };
+    until(|| !is_running("a") || !is_running("b")).await;
+    let evicted_at = tokio::time::Instant::now();
+    until(|| !is_running("a") && !is_running("b")).await;
+    // The removal of the first evicted pod hangs too, which takes 30 s.
+    assert!(evicted_at.elapsed() < Duration::from_secs(45), "{:?}", evicted_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_pod_stays_initialized_after_the_removal_of_its_containers() {
     let mut pod = pod("p");
     pod["spec"]["initContainers"] = json!([{"name": "i", "image": "exit:0"}]);

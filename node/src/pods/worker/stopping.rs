@@ -204,6 +204,8 @@ impl Worker {
             self.stop_pod(pod, observed, None).await?;
         }
         remove_stopped(&self.shared, uid(pod), observed).await?;
+        // A finalizer can keep the pod in the roster.
+        self.shared.roster.set_has_leftovers(uid(pod), false);
         self.remove_folders(pod).await;
         if is_static(pod) {
             return Ok(Outcome::Gone);

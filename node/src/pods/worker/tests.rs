@@ -76,6 +76,20 @@ async fn later_disk_pressure_removes_the_containers_of_an_ended_pod_whose_volume
 }
 
 #[tokio::test(start_paused = true)]
+async fn evictions_do_not_wait_for_a_deleted_pod_that_a_finalizer_keeps() {
+    let folder = tempfile::tempdir().unwrap();
+    let shared = Arc::new(shared(folder.path()));
+    let pod: Arc<Pod> =
+        Arc::new(serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "a", "uid": "p"}})).unwrap());
+    shared.roster.add(Arc::clone(&pod), Arc::default());
+    shared.roster.set_has_leftovers("p", true);
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(Arc::clone(&shared), receiver, None, Arc::default(), CancellationToken::new());
+    assert!(matches!(worker.finish(&pod, &Observed::default()).await.unwrap(), Outcome::Gone));
+    tokio::time::timeout(Duration::from_secs(1), shared.roster.until_without_leftovers()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_volume_that_keeps_failing_is_retried_with_a_back_off() {
     let folder = tempfile::tempdir().unwrap();
     let (options, real) = crate::testing::options(folder.path());
