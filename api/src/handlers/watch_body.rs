@@ -7,8 +7,8 @@ use super::watch_custom::CustomEvents;
 use super::watch_memory::WatchMemory;
 use super::watch_table::TableFrames;
 use super::{partial, protobuf, table};
-use crate::http::BoxError;
 use crate::http::body::Kept;
+use crate::http::{BoxError, respond};
 use crate::registry::Kind;
 use crate::registry::form::Form;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
@@ -153,7 +153,7 @@ impl WatchBody {
             joined.put_slice(&self.encode(&next));
             next = match self.next_within(joined.len()) {
                 Some(next) => next,
-                None => return joined.freeze(),
+                None => return respond::compact(joined),
             };
         }
     }
@@ -188,6 +188,7 @@ impl http_body::Body for WatchBody {
             if !this.rest.as_slice().first().is_some_and(|item| encoder.needs_turn(item, is_unshared)) {
                 break;
             }
+            this.memory.count_small(this.rest.as_slice());
             tables.begin(encoder.clone(), &mut this.rest);
             if let EncodedView::Table { first, .. } = &mut encoder.view {
                 *first = false;
@@ -315,15 +316,15 @@ mod tests {
     use serde_json::json;
     use store_client::MemoryStore;
 
-    /// A watch whose initial events are two ConfigMaps with data of these lengths.
-    async fn watch_of(lengths: [usize; 2]) -> (Storage, Watch) {
+    /// A watch whose initial events are ConfigMaps with data of these lengths.
+    async fn watch_of(lengths: impl IntoIterator<Item = usize>) -> (Storage, Watch) {
         let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
         let maps = storage.resource(Resource::new("", "v1", "configmaps", "ConfigMap", true));
-        for (name, bytes) in ["a", "b"].into_iter().zip(lengths) {
+        for (name, bytes) in ('a'..='z').map(String::from).zip(lengths) {
             let value = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name, "namespace": "n"},
                 "data": {"k": "x".repeat(bytes)}});
             let new = NewObject { value: &value, fields: Default::default() };
-            maps.create(Some("n"), name, new, None).await.expect("created");
+            maps.create(Some("n"), &name, new, None).await.expect("created");
         }
         let watch = maps.watch(WatchOptions::default()).await.expect("a watch");
         (storage, watch)
@@ -344,5 +345,14 @@ mod tests {
         let first = body.frame().await.expect("a frame").expect("no error").into_data().expect("data");
         assert!(first.len() < JOINED_BYTES_MAX);
         assert_eq!(body.rest.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_ends_before_a_large_event_keeps_no_capacity_for_the_later_ones() {
+        let (_storage, watch) = watch_of([1_000, 1, JOINED_BYTES_MAX].into_iter().chain([1; 20])).await;
+        let mut body = WatchBody::new(watch, None, CancellationToken::new());
+        let first = body.frame().await.expect("a frame").expect("no error").into_data().expect("data");
+        let capacity = first.try_into_mut().expect("a joined frame").capacity();
+        assert!(capacity < JOINED_BYTES_MAX / 2, "{capacity}");
     }
 }

@@ -80,6 +80,7 @@ impl CustomEvents {
                     return Poll::Ready(false);
                 }
                 (Poll::Ready(true), Some(conversion)) => {
+                    memory.count_small(items);
                     idle.insert(Arc::clone(conversion).apply(std::mem::take(items)).boxed())
                 }
                 (ready, _) => return ready,

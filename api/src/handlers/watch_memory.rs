@@ -9,7 +9,8 @@ use std::task::{Context, Poll};
 
 /// Events with an object of at least this length always count.
 const LARGE_BYTES_MIN: usize = 16 * 1024;
-/// Smaller events count if their total in a batch exceeds this, as after the expiry of a lease.
+/// Smaller events count once they wait, or if their total in a batch exceeds this, as when a lease deletes many objects in one revision.
+/// Most batches are sent at once, and counting them would slow down every event.
 const UNCOUNTED_BYTES_MAX: usize = 128 * 1024;
 /// Small events that are measured to estimate the memory of all of them. Thousands of watches can have such a batch.
 const MEASURED_EVENTS_MAX: usize = 8;
@@ -24,9 +25,8 @@ struct Batch {
     unshared_bytes: usize,
     /// Large events. They are measured on demand, because the share of this watch grows when the cache or other watches drop them.
     large: Vec<Weak<WatchItem>>,
-    /// The other events, if they exceed [`UNCOUNTED_BYTES_MAX`].
+    /// The other events, if they wait or exceed [`UNCOUNTED_BYTES_MAX`].
     small: Vec<Weak<WatchItem>>,
-    small_bytes: usize,
     /// Number of the [`Watch::withheld`] events that were added. Adding all of them again at each poll would take quadratic time.
     withheld: usize,
 }
@@ -36,18 +36,29 @@ impl Batch {
         Self { unshared_bytes, ..Self::default() }
     }
 
-    /// Adds the events from `start` on. The earlier ones were added before.
-    fn add(&mut self, items: &[Arc<WatchItem>], start: usize) {
-        for item in &items[start..] {
+    /// Adds the large events, and the small ones if their total exceeds `uncounted_bytes_max`.
+    fn add(&mut self, items: &[Arc<WatchItem>], uncounted_bytes_max: usize) {
+        let mut small_bytes = 0;
+        for item in items {
             match object_bytes(item) {
                 LARGE_BYTES_MIN.. => self.large.push(Arc::downgrade(item)),
-                bytes => self.small_bytes += bytes,
+                bytes => small_bytes += bytes,
             }
         }
-        if self.small_bytes > UNCOUNTED_BYTES_MAX {
-            let new = if self.small.is_empty() { items } else { &items[start..] };
-            self.small.extend(new.iter().filter(|item| !is_large(item)).map(Arc::downgrade));
+        if small_bytes > uncounted_bytes_max {
+            self.add_small(items);
         }
+    }
+
+    /// Adds the small events, unless they were added with their batch or after an earlier frame.
+    fn add_small_once(&mut self, unsent: &[Arc<WatchItem>]) {
+        if self.small.is_empty() {
+            self.add_small(unsent);
+        }
+    }
+
+    fn add_small(&mut self, items: &[Arc<WatchItem>]) {
+        self.small.extend(items.iter().filter(|item| !is_large(item)).map(Arc::downgrade));
     }
 }
 
@@ -70,7 +81,11 @@ impl WatchMemory {
             *batch = Batch::default();
         }
         let start = std::mem::replace(&mut batch.withheld, withheld.len());
-        batch.add(if withheld.is_empty() { items } else { withheld }, start);
+        if withheld.is_empty() {
+            batch.add(items, UNCOUNTED_BYTES_MAX);
+        } else {
+            batch.add(&withheld[start..], 0);
+        }
         batch.unshared_bytes = watch.unshared_bytes();
         polled
     }
@@ -79,15 +94,21 @@ impl WatchMemory {
     pub(super) fn set_events(&self, items: &[Arc<WatchItem>]) {
         let mut batch = self.0.lock();
         *batch = Batch::new(batch.unshared_bytes);
-        batch.add(items, 0);
+        batch.add(items, UNCOUNTED_BYTES_MAX);
     }
 
-    /// Counts only the end of the batch, after a frame was sent.
+    /// Also counts the small ones among the unsent events of the batch, before they wait for a turn or a conversion.
+    pub(super) fn count_small(&self, unsent: &[Arc<WatchItem>]) {
+        self.0.lock().add_small_once(unsent);
+    }
+
+    /// Counts the rest of the batch, including its small events, after a frame was sent.
     pub(super) fn set_unsent(&self, rest: &[Arc<WatchItem>]) {
         let mut batch = self.0.lock();
         batch.large = rest.iter().filter(|item| is_large(item)).map(Arc::downgrade).collect();
         let sent = batch.small.len().saturating_sub(rest.len() - batch.large.len());
         batch.small.drain(..sent);
+        batch.add_small_once(rest);
     }
 }
 

@@ -113,14 +113,13 @@ async fn the_newer_group_is_also_strict_for_apply_and_create_by_put() {
 #[tokio::test]
 async fn small_events_that_expire_at_once_count_as_memory_of_an_unread_watch() {
     const EVENTS: usize = 200;
-    const PADDING_BYTES: usize = 10_000;
     // With a selector, the watch keeps the events that it has matched while it waits for its next turn.
-    for selector in ["", "!a,!b,!c,!d"] {
+    for (selector, padding_bytes) in [("", 10_000), ("!a,!b,!c,!d", 10_000), ("!a,!b,!c,!d,!e,!f,!g,!h", 100)] {
         let store = Arc::new(MemoryStore::new());
         let server = Server::on(Arc::clone(&store), |registry| registry).await;
         for number in 0..EVENTS {
             let mut event = event(&format!("e{number}"));
-            event["metadata"]["annotations"] = json!({"padding": "x".repeat(PADDING_BYTES)});
+            event["metadata"]["annotations"] = json!({"padding": "x".repeat(padding_bytes)});
             server.post(NEW, &event).await.expect(201);
         }
         let list = server.get(OLD).await.expect(200);
@@ -133,7 +132,7 @@ async fn small_events_that_expire_at_once_count_as_memory_of_an_unread_watch() {
         // Waits until the cache has the deletions.
         server.get(OLD).await.expect(200);
         let delivered = usize::from(futures::FutureExt::now_or_never(events.next()).is_some());
-        assert!(kept.kept_bytes() > EVENTS * PADDING_BYTES / 8, "{selector}: {}", kept.kept_bytes());
+        assert!(kept.kept_bytes() > EVENTS * padding_bytes / 8, "{selector}: {}", kept.kept_bytes());
         for _ in delivered..EVENTS {
             assert_eq!(events.next().await.expect("an event")["type"], "DELETED");
         }

@@ -525,6 +525,30 @@ async fn a_replaced_object_counts_as_memory_while_its_event_waits() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_few_small_events_count_as_memory_while_they_wait() {
+    const PADDING_BYTES: usize = 15_000;
+    // The first watch is not read after its first frame, and the second waits for a turn.
+    for (accept, has_frame) in [("*/*", true), ("application/json;as=Table;v=v1;g=meta.k8s.io", false)] {
+        let (server, names) = (Server::start().await, ["a", "b", "c", "d"]);
+        for name in names {
+            let map = json!({"metadata": {"name": name}, "data": {"k": "x".repeat(PADDING_BYTES)}});
+            server.post(MAPS, &map).await.expect(201);
+        }
+        let turn = server.handlers.registry().table_turns.take(&server.user, Duration::ZERO).await;
+        let mut events = Events::open(&server, &format!("{MAPS}?watch=1"), accept).await;
+        let kept = events.body.kept().and_then(|kept| kept.upgrade()).expect("a counter");
+        assert_eq!(tokio::time::timeout(Duration::from_secs(1), events.next()).await.is_ok(), has_frame);
+        server.delete(MAPS).await.expect(200);
+        // Waits until the cache has the deletions.
+        server.get(MAPS).await.expect(200);
+        assert!(kept.kept_bytes() > PADDING_BYTES / 2, "{accept}: {}", kept.kept_bytes());
+        drop(turn);
+        while tokio::time::timeout(Duration::from_secs(1), events.next()).await.is_ok() {}
+        assert_eq!(kept.kept_bytes(), 0);
+    }
+}
+
 #[tokio::test]
 async fn a_watch_that_resumes_before_many_changes_waits_for_a_turn() {
     let server = Server::start().await;

@@ -286,6 +286,19 @@ async fn watches_of_a_converted_version_share_the_bytes_of_an_event() {
     assert_eq!(frames[0].as_ptr(), frames[1].as_ptr());
 }
 
+#[tokio::test]
+async fn a_small_event_counts_as_memory_until_it_is_converted() {
+    let server = Server::with_hats().await;
+    server.post(HATS, &hat("a", json!({"open": {"k": "x".repeat(12_000)}}))).await.expect(201);
+    let mut body = server.open(Method::GET, &format!("{HATS_V2}?watch=1"), &[], Bytes::new()).await.0.into_body();
+    let kept = body.kept().and_then(|kept| kept.upgrade()).expect("a counter");
+    assert!(futures::poll!(body.frame()).is_pending());
+    server.delete(HAT).await.expect(200);
+    // Waits until the cache has the deletion.
+    server.get(HATS).await.expect(200);
+    assert!(kept.kept_bytes() > 2_000, "{}", kept.kept_bytes());
+}
+
 #[tokio::test(start_paused = true)]
 async fn long_results_are_indented_in_turns() {
     let server = Server::with_hats().await;
