@@ -279,7 +279,10 @@ fn unexpected(at: usize, expected: &str, found: &Type) -> Error {
 }
 
 fn no_overload(at: usize, function: &str, is_method: bool, types: &[Type]) -> Error {
-    let mut names: Vec<String> = types.iter().map(Type::to_string).collect();
+    // A short call can have thousands of arguments whose types have long names.
+    const NAMES_MAX: usize = 16;
+    let mut names: Vec<String> = types.iter().take(NAMES_MAX).map(Type::to_string).collect();
+    names.extend((types.len() > NAMES_MAX).then(|| "...".to_owned()));
     let receiver = if is_method { names.remove(0) + "." } else { String::new() };
     Error {
         at,

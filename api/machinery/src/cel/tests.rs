@@ -152,6 +152,22 @@ fn entries_of_compared_maps_and_digits_of_formatted_numbers_have_their_cost() {
 }
 
 #[test]
+fn each_compared_item_costs_a_unit_in_a_strict_budget() {
+    let nested = "cel.bind(a, lists.range(30).map(i, []), cel.bind(b, a.map(i, a), cel.bind(c, a.map(i, b), c == c)))";
+    let program = Program::compile(nested, &[]).unwrap();
+    assert!(program.eval(&[], &Budget::new(10_000)).is_ok());
+    assert!(program.eval(&[], &Budget::strict(10_000)).is_err());
+    assert!(program.eval(&[], &Budget::strict(40_000)).is_ok());
+}
+
+#[test]
+fn an_error_names_only_the_first_arguments_of_a_call() {
+    let call = format!("size({})", ["x"; 1_000].join(","));
+    let message = Program::compile(&call, &[("x", Type::Int)]).err().expect("no overload").to_string();
+    assert!(message.contains("int, ...)") && message.matches("int").count() < 20, "{message}");
+}
+
+#[test]
 fn copies_of_nested_texts_and_of_missing_keys_have_their_cost() {
     let nested = |levels: usize| format!("'%s'.format([{}text{}])", "{0: ".repeat(levels), "}".repeat(levels));
     let text = "a".repeat(10_000);
