@@ -19,7 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Pods that are measured at the same time; each occupies a thread.
 pub(in crate::container_setup) const MEASURED_PODS_MAX: usize = 2;
-/// Longest measurement. With millions of files it ends early, and the result is too low.
+/// Longest wait for the runtime to report all layers of a pod. They share a shim, which can hang.
+const LAYERS_MAX: Duration = Duration::from_secs(2 * 60);
+/// Longest measurement of files. With millions of files it ends early, and the result is too low.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(10);
 
 /// The paths of a pod's files.
@@ -90,14 +92,15 @@ impl ContainerSetup {
         let began = Instant::now();
         let mut usage = Usage::default();
         for (name, id) in containers {
-            let layer = runtime.writable_layer(&id).await.unwrap_or_default();
+            let reported = tokio::time::timeout_at(began + LAYERS_MAX, runtime.writable_layer(&id)).await;
+            let layer = reported.ok().and_then(Result::ok).unwrap_or_default();
             usage.previous_layers += usage.containers.insert(name, layer.bytes).unwrap_or(0);
             usage.inodes += layer.inodes;
         }
         // Ends the thread when this future is dropped.
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
-        let deadline = began + MEASUREMENT_MAX;
+        let deadline = Instant::now() + MEASUREMENT_MAX;
         let measured = tokio::task::spawn_blocking(move || {
             let _slot = slot;
             let is_over = || abandoned.is_cancelled() || Instant::now() > deadline;
@@ -124,7 +127,7 @@ mod tests {
     use super::*;
     use crate::testing::api::FakeApi;
     use crate::testing::options;
-    use crate::testing::runtime::FaultyRuntime;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use serde_json::json;
     use std::fs;
 
@@ -145,6 +148,26 @@ mod tests {
         let (usage, _) = setup.measure_running(&pod, &Observed::default(), &runtime).await;
         assert!(usage.volumes["v"] >= 1 << 20 && usage.files >= 1 << 20, "{usage:?}");
         assert_eq!(usage.inodes, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shim_that_hangs_delays_a_measurement_only_once_and_hides_no_files() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let statuses = ["a", "b", "c"].map(|name| json!({"name": name, "containerID": format!("fake://{name}")}));
+        let containers = ["a", "b", "c"].map(|name| json!({"name": name}));
+        let pod = json!({"metadata": {"uid": "u"}, "status": {"containerStatuses": statuses},
+            "spec": {"containers": containers, "volumes": [{"name": "v", "emptyDir": {}}]}});
+        let folder = empty_dir_folder(root.path(), "u", "v");
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("file"), vec![1; 1 << 20]).unwrap();
+        let runtime = FaultyRuntime::new();
+        runtime.inject("writable_layer", Fault::Takes(Duration::from_secs(120)));
+        let (runtime, began): (Arc<dyn Runtime>, _) = (Arc::new(runtime), Instant::now());
+        let usage = setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await;
+        assert!(began.elapsed() < Duration::from_secs(150), "{:?}", began.elapsed());
+        assert!(usage.volumes["v"] >= 1 << 20 && usage.containers.len() == 3, "{usage:?}");
     }
 
     #[tokio::test(start_paused = true)]
