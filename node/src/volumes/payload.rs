@@ -20,7 +20,7 @@ pub const FILES_BYTES_MAX: usize = 64 << 20;
 /// Total size of a pod's files above which it needs a slot of `container_setup::sources` to keep them in memory.
 const SMALL_FILES_BYTES_MAX: usize = 2 << 20;
 /// Each file and folder occupies at least one block or page.
-const ENTRY_BYTES: usize = 4096;
+pub const ENTRY_BYTES: usize = 4096;
 
 /// Files by their path in the volume.
 pub type Payload = BTreeMap<String, File>;

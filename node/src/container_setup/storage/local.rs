@@ -3,7 +3,7 @@
 use super::{has_generated_files, kind};
 use crate::memory::huge_pages;
 use crate::pods::observed::uid;
-use crate::volumes::payload::{FILES_BYTES_MAX, Payload};
+use crate::volumes::payload::{ENTRY_BYTES, FILES_BYTES_MAX, Payload};
 use crate::volumes::{atomic, host_path, mounts, on_node, volume_folder};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
@@ -40,16 +40,23 @@ pub(super) fn memory_folders(root: &Path, pod: &Pod) -> Vec<PathBuf> {
 /// Fails if the [`memory_folders`] of a pod take too much memory. It counts for the agent, which wrote the files, and not for the pod.
 pub(super) fn check_memory(folders: &[PathBuf]) -> Result<(), String> {
     let mounted = folders.iter().filter(|folder| mounts::is_mounted(folder).unwrap_or(false));
-    let used_bytes = mounted
-        .flat_map(statvfs)
-        .map(|found| (found.f_blocks - found.f_bfree) * found.f_frsize + (found.f_files - found.f_ffree) * INODE_BYTES);
-    if used_bytes.sum::<u64>() > MEMORY_BYTES_MAX {
-        let limit = MEMORY_BYTES_MAX >> 20;
+    let (mut used_bytes, mut page_bytes) = (0, 0);
+    for found in mounted.flat_map(statvfs) {
+        page_bytes = found.f_frsize;
+        used_bytes += (found.f_blocks - found.f_bfree) * page_bytes + (found.f_files - found.f_ffree) * INODE_BYTES;
+    }
+    if used_bytes > memory_bytes_max(page_bytes) {
+        let limit = memory_bytes_max(page_bytes) >> 20;
         return Err(format!(
             "the pod's volumes take more than {limit} MiB of memory; its containers may keep replaced files open"
         ));
     }
     Ok(())
+}
+
+/// [`MEMORY_BYTES_MAX`] assumes pages of [`ENTRY_BYTES`]. It grows with larger pages, because each small file takes one.
+fn memory_bytes_max(page_bytes: u64) -> u64 {
+    MEMORY_BYTES_MAX * page_bytes.div_ceil(ENTRY_BYTES as u64)
 }
 
 /// Creates or updates a volume. A hostPath is only checked.
@@ -134,6 +141,14 @@ mod tests {
             fs::set_permissions(&folder, Permissions::from_mode(0o1750)).unwrap();
             make();
             assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o7777, 0o1750, "{}", volume.name);
+        }
+    }
+
+    #[test]
+    fn the_most_files_that_a_pod_may_have_fit_into_memory_with_any_size_of_pages() {
+        let files = (FILES_BYTES_MAX / ENTRY_BYTES) as u64;
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            assert!(files * (page_bytes + 2 * INODE_BYTES) <= memory_bytes_max(page_bytes), "{page_bytes}");
         }
     }
 

@@ -343,6 +343,11 @@ async fn a_pod_cannot_fill_the_memory_by_keeping_replaced_files_open() {
     for version in ["1", "2", "3", "4", "5"] {
         if version == "5" {
             open.clear();
+            // A child that another test forks keeps these files open until its exec.
+            let folders = local::memory_folders(root.path(), &pod);
+            for _ in (0..600).take_while(|_| local::check_memory(&folders).is_err()) {
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            }
         }
         pod.metadata.annotations = Some([("a".to_owned(), version.repeat(1_000_000))].into());
         errors.push(setup.ensure_volumes(&pod, &[], &mut state).await.err());
