@@ -34,7 +34,7 @@ impl Budget {
         Self { limit, spent: AtomicU64::new(0), height: AtomicUsize::new(0), is_strict: false }
     }
 
-    /// A budget for expressions that any user can write. It charges the worst cases of regular expressions and parsers in full.
+    /// A budget for expressions that any user can write. It charges the worst cases of regular expressions, parsers and comparisons in full.
     pub fn strict(cost_max: u64) -> Self {
         Self { is_strict: true, ..Self::new(cost_max) }
     }
@@ -77,7 +77,7 @@ impl Meter {
         if self.spent.get() > self.limit { Err(EvalError::CallCost) } else { Ok(()) }
     }
 
-    /// Charges bytes that take long to parse. In a strict budget each costs a unit.
+    /// Charges bytes that take long to parse, or values that are compared. In a strict budget each costs a unit.
     pub(super) fn parse(&self, count: usize) -> Outcome<()> {
         if self.is_strict { self.units(count) } else { self.bytes(count) }
     }
