@@ -16,10 +16,11 @@ use api_machinery::field::{Error, Path};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
 use api_storage::{ListPage, Stored};
+use futures::future::OptionFuture;
 use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
@@ -64,11 +65,11 @@ impl Custom {
     }
 
     /// Waits until no other watch of the user converts objects, and no other watch at all converts one of `items`.
-    async fn turns(&self, user: &UserInfo, items: &[Arc<Stored>]) -> Result<Vec<OwnedSemaphorePermit>, NoTurn> {
+    async fn turns(&self, user: &UserInfo, items: &[Weak<Stored>]) -> Result<Vec<OwnedSemaphorePermit>, NoTurn> {
         let mut turns = vec![self.version.user_turns.take(user, TURN_WAIT_MAX).await?];
+        let unconverted = items.iter().filter_map(Weak::upgrade).filter(|item| self.shown(item).is_none());
         // In ascending order, so that two watches never wait for each other.
-        let revisions: BTreeSet<i64> =
-            items.iter().filter(|item| self.shown(item).is_none()).map(|item| item.resource_version()).collect();
+        let revisions: BTreeSet<i64> = unconverted.map(|item| item.resource_version()).collect();
         for revision in revisions {
             turns.push(self.version.revision_turns.take_by_key(&revision.to_string(), TURN_WAIT_MAX).await?);
         }
@@ -175,18 +176,21 @@ impl Registry {
         self: &Arc<Self>,
         kind: &Arc<Kind>,
         user: &Arc<UserInfo>,
-        mut items: Vec<Arc<Stored>>,
+        items: Vec<&Arc<Stored>>,
     ) -> Result<Vec<Arc<Stored>>, Status> {
         if let Some(shown) = items.iter().map(|item| kind.custom()?.shown(item)).collect::<Option<Vec<_>>>() {
             return Ok(shown);
         }
         let (registry, kind, user) = (Arc::clone(self), Arc::clone(kind), Arc::clone(user));
+        // Each further owner would reduce the share that the waiting watches count; see `Stored::kept_bytes`.
+        let items: Vec<_> = items.into_iter().map(Arc::downgrade).collect();
         let mut task = JoinSet::<Result<_, Status>>::new();
         task.spawn(async move {
-            let Some(custom) = kind.custom() else { return Ok(items) };
-            let turns = custom.turns(&user, &items).await;
+            let turns = OptionFuture::from(kind.custom().map(|custom| custom.turns(&user, &items))).await.transpose();
             let _turns =
                 turns.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
+            let items: Option<Vec<_>> = items.iter().map(Weak::upgrade).collect();
+            let mut items = items.ok_or_else(|| failure("the watch has ended".into()))?;
             registry.show_all(&user, Caller::Watch, &kind, &mut items).await?;
             Ok(items)
         });

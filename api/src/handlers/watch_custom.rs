@@ -110,7 +110,7 @@ impl Conversion {
     }
 
     /// Converts the objects. Each is paired with true if the selector matches it.
-    async fn show(&self, objects: Vec<Arc<Stored>>) -> Result<Vec<(Arc<Stored>, bool)>, Status> {
+    async fn show(&self, objects: Vec<&Arc<Stored>>) -> Result<Vec<(Arc<Stored>, bool)>, Status> {
         let objects = self.registry.show_events(&self.kind, &self.user, objects).await?;
         let (mut shown, mut conditions) = (Vec::with_capacity(objects.len()), 0);
         for object in objects {
@@ -126,19 +126,17 @@ impl Conversion {
     }
 
     async fn apply(self: Arc<Self>, items: Items) -> Result<Items, Status> {
-        let objects: Vec<_> = items.iter().filter_map(|item| item.object().cloned()).collect();
-        let previous: Vec<_> = items.iter().filter_map(|item| self.previous(item).cloned()).collect();
-        let objects = self.show(objects).await?;
-        let mut previous = self.show(previous).await?.into_iter();
-        let (mut objects, mut events) = (objects.into_iter(), Items::with_capacity(items.len()));
+        // One call for both states, so that no results are kept while the watch waits for a turn.
+        let states = items.iter().flat_map(|item| [item.object(), self.previous(item)]).flatten().collect();
+        let (mut states, mut events) = (self.show(states).await?.into_iter(), Items::with_capacity(items.len()));
         for item in items {
-            let Some((stored, (shown, is_selected))) = item.object().and_then(|stored| Some((stored, objects.next()?)))
+            let Some((stored, (shown, is_selected))) = item.object().and_then(|stored| Some((stored, states.next()?)))
             else {
                 events.push(item);
                 continue;
             };
             let (before, was_selected) =
-                self.previous(&item).and_then(|_| previous.next()).unwrap_or_else(|| (Arc::clone(&shown), is_selected));
+                self.previous(&item).and_then(|_| states.next()).unwrap_or_else(|| (Arc::clone(&shown), is_selected));
             events.push(match (was_selected, is_selected) {
                 (true, true) if Arc::ptr_eq(stored, &shown) => item,
                 (true, true) => item.converted(item.kind(), &shown),

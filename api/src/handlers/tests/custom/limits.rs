@@ -299,6 +299,29 @@ async fn a_small_event_counts_as_memory_until_it_is_converted() {
     assert!(kept.kept_bytes() > 2_000, "{}", kept.kept_bytes());
 }
 
+#[tokio::test]
+async fn an_event_counts_no_less_if_many_watches_wait_for_its_conversion() {
+    const PADDING_BYTES: usize = 100_000;
+    let server = Server::with_hats().await;
+    // Starts the cache, so that the watches share its events.
+    server.get(HATS).await.expect(200);
+    let created = server.post(HATS, &hat("a", json!({"open": {"k": "x".repeat(PADDING_BYTES)}}))).await.expect(201);
+    server.delete(HAT).await.expect(200);
+    // Waits until the cache has the deletion.
+    server.get(HATS).await.expect(200);
+    let version = created["metadata"]["resourceVersion"].as_str().expect("a version");
+    let (path, mut bodies) = (format!("{HATS_V2}?watch=1&resourceVersion={version}"), Vec::new());
+    for _ in 0..20 {
+        bodies.push(server.open(Method::GET, &path, &[], Bytes::new()).await.0.into_body());
+    }
+    let counters: Vec<_> = bodies.iter().filter_map(|body| body.kept()?.upgrade()).collect();
+    for body in &mut bodies {
+        assert!(futures::poll!(body.frame()).is_pending());
+    }
+    let kept_bytes: usize = counters.iter().map(|counter| counter.kept_bytes()).sum();
+    assert!(kept_bytes > PADDING_BYTES / 3, "{kept_bytes}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn long_results_are_indented_in_turns() {
     let server = Server::with_hats().await;
