@@ -13,6 +13,7 @@ use crate::http::usage::Usage;
 use crate::http::{Body, BoxError, RequestBody};
 use ::http::{Request, Response, StatusCode};
 use daemon::gather::{Gathered, RECORD_BYTES};
+use daemon::output_buffer::Measured;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::service::{Service as _, service_fn};
@@ -122,6 +123,9 @@ pub(super) async fn serve<S: Service>(
                 let mut response = served.await;
                 drop(headers);
                 drop(attempt);
+                if !is_http2 {
+                    usage.count_http1_headers(response.headers());
+                }
                 count_headers(&usage, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *upgraded.lock() = Some(std::mem::replace(response.body_mut(), Body::empty()));
@@ -143,8 +147,8 @@ pub(super) async fn serve<S: Service>(
             .max_pending_accept_reset_streams(RESET_STREAMS_MAX)
             .keep_alive_interval(Duration::from_secs(PING_INTERVAL_SECONDS))
             .keep_alive_timeout(Duration::from_secs(PING_TIMEOUT_SECONDS));
-        drive(builder.serve_connection(TokioIo::new(output.clone()), handler), &output, &peer, &mut throttle, &stop)
-            .await
+        let io = TokioIo::new(Measured::new(output.clone(), |bytes| peer.usage.count_output_buffer(bytes)));
+        drive(builder.serve_connection(io, handler), &output, &peer, &mut throttle, &stop).await
     } else {
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum input that the HTTP parser keeps while a request is incomplete.
 const INPUT_BYTES_MAX: usize =
     super::connection::HEADER_BYTES_MAX as usize + super::connection::FRAME_BYTES_MAX as usize;
-/// Initial size of hyper's input buffer for HTTP/1.1.
+/// Initial size of hyper's input buffer for HTTP/1.1, and of its buffer for response headers.
 const HTTP1_BUFFER_BYTES: usize = 8 * 1024;
 /// Size of the output buffers of TLS and HTTP, which are full when the client does not read.
 const OUTPUT_BUFFERS_BYTES: usize = 128 * 1024;
@@ -80,6 +80,8 @@ pub(crate) struct Usage {
     unread_bodies: Mutex<Vec<usize>>,
     /// Memory that HTTP may keep until the connection ends; see [`frame_counters`](super::frame_counters) and [`Self::count_input_buffer`].
     retained_bytes: AtomicUsize,
+    /// See [`Self::count_output_buffer`].
+    output_growth_bytes: AtomicUsize,
     table_bytes: AtomicUsize,
     reset_bytes: AtomicUsize,
     /// The time since which the socket has accepted no bytes.
@@ -129,6 +131,7 @@ impl Default for Usage {
             sent_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
             retained_bytes: AtomicUsize::default(),
+            output_growth_bytes: AtomicUsize::default(),
             table_bytes: AtomicUsize::default(),
             reset_bytes: AtomicUsize::default(),
             blocked_since: Mutex::default(),
@@ -277,7 +280,8 @@ impl Usage {
             None => self.unauthenticated_bytes(),
             Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX).max(self.bytes_since_unread_body()),
         };
-        self.held_bytes() + self.kept_bytes() + self.retained_bytes.load(Relaxed) + input + output
+        let retained = self.retained_bytes.load(Relaxed) + self.output_growth_bytes.load(Relaxed);
+        self.held_bytes() + self.kept_bytes() + retained + input + output
     }
 
     /// Bytes that arrived before the first authenticated request.
@@ -307,6 +311,18 @@ impl Usage {
         self.count_input_buffer(self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX));
     }
 
+    /// Counts the bytes by which response headers have enlarged the output buffer of HTTP. It never shrinks.
+    pub(super) fn count_output_buffer(&self, growth_bytes: usize) {
+        self.output_growth_bytes.fetch_max(growth_bytes, Relaxed);
+    }
+
+    /// As [`Self::count_output_buffer`], for the headers of an HTTP/1.1 response. hyper copies them into that buffer all at once.
+    pub(super) fn count_http1_headers(&self, headers: &HeaderMap) {
+        if let Some(growth_bytes) = text_bytes(headers).checked_sub(HTTP1_BUFFER_BYTES) {
+            self.count_output_buffer(growth_bytes);
+        }
+    }
+
     pub(crate) fn set_table_bytes(&self, bytes: usize) {
         self.table_bytes.store(bytes, Relaxed);
     }
@@ -328,10 +344,9 @@ impl Usage {
 
     /// Counts the headers of a request until the returned value is dropped.
     pub(crate) fn hold_headers(self: &Arc<Self>, headers: &HeaderMap) -> HeldBytes {
-        let texts: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         // The capacity covers only the first value of each name.
         let slots = headers.capacity() + headers.len() - headers.keys_len();
-        self.hold_until_dropped(texts + slots * HEADER_OVERHEAD_BYTES)
+        self.hold_until_dropped(text_bytes(headers) + slots * HEADER_OVERHEAD_BYTES)
     }
 
     pub(crate) fn hold_until_dropped(self: &Arc<Self>, bytes: usize) -> HeldBytes {
@@ -509,6 +524,11 @@ impl Drop for Running {
             *self.0.idle_since.lock() = Instant::now();
         }
     }
+}
+
+/// The length of all names and values.
+fn text_bytes(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 
 #[cfg(test)]

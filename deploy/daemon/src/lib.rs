@@ -16,6 +16,7 @@ pub mod keepalive;
 pub mod logs;
 pub mod memory;
 pub mod metrics;
+pub mod output_buffer;
 pub mod resolver;
 pub mod signals;
 pub mod supervisor;

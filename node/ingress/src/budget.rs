@@ -1,4 +1,4 @@
-//! Limits the input buffers that HTTP/2 connections keep, per client and in total.
+//! Limits the buffers that HTTP/2 connections keep, per client and in total.
 
 use node_sockets::{Quota, Slot};
 use std::net::IpAddr;

@@ -11,6 +11,7 @@ use crate::unread::Unread;
 use crate::{Informers, Options};
 use daemon::Supervisor;
 use daemon::frames::Frames;
+use daemon::output_buffer::Measured;
 use daemon::tls::Bounded;
 use daemon::yielding::Yielding;
 use http::Request;
@@ -19,6 +20,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, accept, bind_when_free, spawn};
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
@@ -48,9 +50,9 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
-/// Limits for [`Frames::table_bytes`] and for [`Unread::kept_bytes`]. Above the first, a connection takes no new requests, as at its maximum
-/// age. Above the second it is closed. The difference is for the requests that are on their way: [`STREAMS_MAX`] of them with 10 KiB of
-/// headers each.
+/// Limits for each of [`Frames::table_bytes`], [`Unread::kept_bytes`] and [`Unread::output_bytes`]. Above the first, a connection takes no
+/// new requests, as at its maximum age. Above the second it is closed. The difference is for the requests that are on their way:
+/// [`STREAMS_MAX`] of them with 10 KiB of headers each.
 const KEPT_DRAIN_BYTES: usize = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Shortest time between two updates of the routes.
@@ -177,8 +179,14 @@ async fn serve(
     // At the total limits, the connection of another client can cancel either token.
     let close = CancellationToken::new();
     let drain = close.child_token();
-    let stream = InspectReader::new(stream, limit_buffers(unread.clone(), shares, drain.clone(), close.clone()));
-    let stream = InspectWriter::new(stream, move |output: &[u8]| unread.count_resets(output));
+    let check_limits = Mutex::new(limit_buffers(unread.clone(), shares, drain.clone(), close.clone()));
+    let stream = InspectReader::new(stream, |input: &[u8]| check_limits.lock()(input));
+    let stream = InspectWriter::new(stream, |output: &[u8]| unread.count_resets(output));
+    let stream = Measured::new(stream, |bytes| {
+        unread.set_output_bytes(bytes);
+        // The client may send no further input.
+        check_limits.lock()(&[]);
+    });
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;
@@ -189,12 +197,12 @@ async fn serve(
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
-        () = close.cancelled() => Err("the header table, unread bodies or reset streams of the connection may keep too much memory".into()),
+        () = close.cancelled() => Err("the headers, unread bodies or reset streams of the connection may keep too much memory".into()),
         outcome = timeout(DRAIN_MAX, connection) => Ok(outcome??),
     }
 }
 
-/// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the input buffers that it keeps.
+/// Follows the input of an HTTP/2 connection, and cancels the tokens at the two limits of the buffers that it keeps.
 fn limit_buffers(
     unread: Unread,
     mut shares: Shares,
@@ -209,10 +217,11 @@ fn limit_buffers(
         let (table_bytes, reset_bytes) = (frames.table_bytes(), frames.reset_bytes() + unread.reset_bytes());
         let body_bytes = unread.kept_bytes() + unread.queue_bytes() + frames.decoded_trailer_bytes() + reset_bytes;
         // The count includes discarded frames, but flow control limits the others.
-        let all_bytes = table_bytes + body_bytes + unread.payload_bytes().min(WINDOW_BYTES as usize);
+        let payload_bytes = unread.payload_bytes().min(WINDOW_BYTES as usize);
+        let all_bytes = table_bytes + body_bytes + payload_bytes + unread.output_bytes();
         let below_drain = shares.drain.resize(all_bytes, &drain);
         let below_close = shares.close.resize(all_bytes, &close);
-        let kept_bytes = table_bytes.max(body_bytes);
+        let kept_bytes = table_bytes.max(body_bytes).max(unread.output_bytes());
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
             drain.cancel();

@@ -8,6 +8,7 @@ use api::http::connections::{Connections, Limits};
 use api::http::tls::{self, ServerTls, TlsMaterial};
 use api::http::{Body, Peer, RequestBody};
 use daemon::{OnError, Supervisor, TaskKind};
+use futures::FutureExt;
 use http::{Request, Response};
 use rustix::time::{ClockId, clock_gettime};
 use std::net::SocketAddr;
@@ -110,6 +111,42 @@ async fn a_connection_ends_before_pipelined_requests_queue_many_responses() {
         ended = tokio::time::timeout(Duration::from_secs(20), connections.wait()) => ended.expect("the connection ends"),
     }
     assert_ne!(service.0.available_permits(), 0);
+}
+
+#[tokio::test]
+async fn the_output_buffer_that_response_headers_have_enlarged_counts_as_memory() {
+    // HEAD https://x/
+    const BLOCK: &[u8] = b"\x02\x04HEAD\x87\x84\x01\x01x";
+    // SETTINGS_MAX_FRAME_SIZE is 8 MiB.
+    const LARGE_FRAMES: &[u8] = &[0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 5, 0, 0x80, 0, 0];
+    // With HTTP/2, the headers of all unread responses add up. With HTTP/1.1, the buffer stays after its response was read.
+    for (http2, unauthenticated_memory_bytes) in [(true, 8 << 20), (false, 512 << 10)] {
+        let (ca, service) = (Ca::new("ca"), Arc::new(LargeHeader(Semaphore::new(0))));
+        let limits = Limits { unauthenticated_memory_bytes, ..Limits::default() };
+        let (address, connections, _supervisor) = listen(&ca, limits, Arc::clone(&service)).await;
+        let mut stream = Dial { http2, ..Dial::new(&ca, None) }.tls(address).await.expect("TLS");
+        let client = async {
+            if http2 {
+                stream.write_all(&[daemon::frames::PREFACE, LARGE_FRAMES].concat()).await?;
+                for id in (1..64).step_by(2) {
+                    let head = [0, 0, BLOCK.len() as u8, HEADERS, END_STREAM | END_HEADERS, 0, 0, 0, id];
+                    stream.write_all(&[&head, BLOCK].concat()).await?;
+                    service.0.acquire().await.expect("it is not closed").forget();
+                }
+            } else {
+                stream.write_all(b"HEAD / HTTP/1.1\r\n\r\n").await?;
+                stream.read_exact(&mut vec![0; 1 << 20]).await?;
+            }
+            std::io::Result::Ok(())
+        };
+        connections.close();
+        let stays = client.then(|_| tokio::time::sleep(Duration::from_secs(20)));
+        tokio::select! {
+            biased;
+            () = connections.wait() => {}
+            () = stays => panic!("the connection is still open; HTTP/2: {http2}"),
+        }
+    }
 }
 
 #[tokio::test]

@@ -83,6 +83,40 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
 }
 
 #[tokio::test]
+async fn a_connection_ends_before_unread_response_headers_keep_megabytes() {
+    use daemon::frames::{END_STREAM, HEADERS, PREFACE};
+    const SETTINGS: u8 = 4;
+    const END_HEADERS: u8 = 4;
+    // HEAD https://shop.test/gone
+    const BLOCK: &[u8] = b"\x02\x04HEAD\x87\x04\x05/gone\x01\x09shop.test";
+    // SETTINGS_MAX_FRAME_SIZE is 8 MiB.
+    const LARGE_FRAMES: &[u8] = &[0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 5, 0, 0x80, 0, 0];
+    const REQUESTS: u16 = 1000;
+    let (informers, Options { https, .. }, _supervisor) = proxy(18170).await;
+    let (listener, tls) = (listen_as_endpoint(&informers).await, issue_certificate(&informers, "1"));
+    let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
+    let mut stream = until(async || connect().await.ok()).await;
+    stream.write_all(&[PREFACE, LARGE_FRAMES].concat()).await.unwrap();
+    let response = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nX: {}\r\n\r\n", "X".repeat(50_000));
+    let respond_once = async || {
+        let (mut endpoint, _) = listener.accept().await?;
+        endpoint.read_buf(&mut Vec::with_capacity(4096)).await?;
+        endpoint.write_all(response.as_bytes()).await
+    };
+    for request in 0..REQUESTS {
+        let [high, low] = (2 * request + 1).to_be_bytes();
+        let head = [0, 0, BLOCK.len() as u8, HEADERS, END_STREAM | END_HEADERS, 0, 0, high, low];
+        if stream.write_all(&[&head, BLOCK].concat()).await.is_err() {
+            assert!(request > 20, "{request}");
+            return;
+        }
+        // Fails or times out once the proxy has closed the connection of the client.
+        let _ = tokio::time::timeout(Duration::from_secs(1), respond_once()).await;
+    }
+    panic!("the server has accepted all requests");
+}
+
+#[tokio::test]
 async fn the_connection_to_an_endpoint_that_does_not_read_ends_after_its_request() {
     let (informers, Options { http, .. }, supervisor) = proxy(18120).await;
     let listener = listen_as_endpoint(&informers).await;
