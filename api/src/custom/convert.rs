@@ -16,7 +16,6 @@ use api_machinery::field::{Error, Path};
 use api_machinery::status::Status;
 use api_machinery::{meta, value};
 use api_storage::{ListPage, Stored};
-use futures::future::OptionFuture;
 use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -182,11 +181,14 @@ impl Registry {
             return Ok(shown);
         }
         let (registry, kind, user) = (Arc::clone(self), Arc::clone(kind), Arc::clone(user));
-        // Each further owner would reduce the share that the waiting watches count; see `Stored::kept_bytes`.
+        // Weak references: `Stored::kept_bytes` divides by the strong count, so clones would hide memory.
         let items: Vec<_> = items.into_iter().map(Arc::downgrade).collect();
         let mut task = JoinSet::<Result<_, Status>>::new();
         task.spawn(async move {
-            let turns = OptionFuture::from(kind.custom().map(|custom| custom.turns(&user, &items))).await.transpose();
+            let turns = match kind.custom() {
+                Some(custom) => custom.turns(&user, &items).await,
+                None => Ok(Vec::new()),
+            };
             let _turns =
                 turns.map_err(|_| Status::too_many_requests("Too many requests, please try again later.", 1))?;
             let items: Option<Vec<_>> = items.iter().map(Weak::upgrade).collect();

@@ -318,9 +318,7 @@ impl Usage {
 
     /// As [`Self::count_output_buffer`], for the headers of an HTTP/1.1 response. hyper copies them into that buffer all at once.
     pub(super) fn count_http1_headers(&self, headers: &HeaderMap) {
-        if let Some(growth_bytes) = text_bytes(headers).checked_sub(HTTP1_BUFFER_BYTES) {
-            self.count_output_buffer(growth_bytes);
-        }
+        self.count_output_buffer(text_bytes(headers).saturating_sub(HTTP1_BUFFER_BYTES));
     }
 
     pub(crate) fn set_table_bytes(&self, bytes: usize) {

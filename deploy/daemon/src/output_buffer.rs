@@ -1,7 +1,9 @@
 //! Measures the output buffer of an HTTP/2 connection, which h2 does not limit and never shrinks.
 //!
 //! h2 enlarges the buffer for each HEADERS frame that does not fit, and empties it only when all of it is written. A stream without
-//! a response body is closed once its headers are in the buffer. So a client that does not read can add any number of them.
+//! a response body is closed once its headers are in the buffer. So a client that does not read can add any number of HEADERS frames.
+//!
+//! The rest of a header block that waits for CONTINUATION frames is outside the buffer. It counts only as the client reads it.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Size of the buffer of a new connection.
 const INITIAL_BYTES: usize = 16 * 1024;
 
-/// A stream that reports the growth of the buffer. h2 must write to it directly, because it depends on the order of h2's calls:
-/// each write offers the rest of the buffer, then the rest of at most one DATA payload. A flush follows when both are written.
+/// A stream that reports the growth of the buffer. h2 must write directly to this stream, because the measurement relies on the order of
+/// h2's calls: each write offers the rest of the buffer, then the rest of at most one DATA payload. A flush follows when both are written.
 pub struct Measured<I, F> {
     io: I,
     report: F,
@@ -96,7 +98,7 @@ mod tests {
             let mut connection =
                 h2::server::handshake(Measured::new(server, |bytes| reported.set(bytes))).await.unwrap();
             while let Some(Ok((_, mut respond))) = connection.accept().await {
-                // The Huffman code of `X` has 8 bits.
+                // HPACK encodes `X` in 8 bits, so compression keeps the length.
                 let response = Response::builder().header("x", "X".repeat(header_bytes)).body(()).unwrap();
                 respond.send_response(response, false).unwrap().send_data(vec![0; body_bytes].into(), true).unwrap();
             }

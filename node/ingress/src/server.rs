@@ -50,9 +50,9 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const AGE_MAX: Duration = Duration::from_secs(120);
 /// Time after that for its remaining requests.
 const DRAIN_MAX: Duration = Duration::from_secs(3600);
-/// Limits for each of [`Frames::table_bytes`], [`Unread::kept_bytes`] and [`Unread::output_bytes`]. Above the first, a connection takes no
-/// new requests, as at its maximum age. Above the second it is closed. The difference is for the requests that are on their way:
-/// [`STREAMS_MAX`] of them with 10 KiB of headers each.
+/// Limits for each of [`Frames::table_bytes`], [`Unread::kept_bytes`] and [`Unread::output_growth_bytes`]. Above the first, a connection
+/// takes no new requests, as at its maximum age. Above the second it is closed. The difference is for the requests that are on their way:
+/// [`STREAMS_MAX`] of them with 10 KiB of headers each. Response headers count twice, and can exceed both limits at once.
 const KEPT_DRAIN_BYTES: usize = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Shortest time between two updates of the routes.
@@ -183,7 +183,7 @@ async fn serve(
     let stream = InspectReader::new(stream, |input: &[u8]| check_limits.lock()(input));
     let stream = InspectWriter::new(stream, |output: &[u8]| unread.count_resets(output));
     let stream = Measured::new(stream, |bytes| {
-        unread.set_output_bytes(bytes);
+        unread.set_output_growth_bytes(bytes);
         // The client may send no further input.
         check_limits.lock()(&[]);
     });
@@ -218,10 +218,10 @@ fn limit_buffers(
         let body_bytes = unread.kept_bytes() + unread.queue_bytes() + frames.decoded_trailer_bytes() + reset_bytes;
         // The count includes discarded frames, but flow control limits the others.
         let payload_bytes = unread.payload_bytes().min(WINDOW_BYTES as usize);
-        let all_bytes = table_bytes + body_bytes + payload_bytes + unread.output_bytes();
+        let all_bytes = table_bytes + body_bytes + payload_bytes + unread.output_growth_bytes();
         let below_drain = shares.drain.resize(all_bytes, &drain);
         let below_close = shares.close.resize(all_bytes, &close);
-        let kept_bytes = table_bytes.max(body_bytes).max(unread.output_bytes());
+        let kept_bytes = table_bytes.max(body_bytes).max(unread.output_growth_bytes());
         if !below_close || kept_bytes > KEPT_BYTES_MAX {
             close.cancel();
             drain.cancel();

@@ -1,5 +1,5 @@
 //! Estimates the memory that h2 keeps for the request bodies of a connection until their endpoints read them.
-//! Also holds the counters for the output of the connection, which share their limits.
+//! Also counts the resets that the connection has sent, and the growth of its output buffer.
 //!
 //! Each unread DATA frame keeps the whole input buffer in which it arrived. Flow control limits only the payloads, so the other input
 //! between the frames of a body is counted here. Reading ahead into a copy would not help: hyper then lets the client send more.
@@ -37,7 +37,7 @@ struct Counters {
     /// Input since the latest DATA frame.
     gap_bytes: usize,
     sent_resets: SentResets,
-    output_bytes: usize,
+    output_growth_bytes: usize,
 }
 
 impl Unread {
@@ -83,13 +83,13 @@ impl Unread {
         self.0.lock().sent_resets.bytes()
     }
 
-    pub(crate) fn set_output_bytes(&self, bytes: usize) {
-        self.0.lock().output_bytes = bytes;
+    pub(crate) fn set_output_growth_bytes(&self, bytes: usize) {
+        self.0.lock().output_growth_bytes = bytes;
     }
 
-    /// Memory by which response headers have enlarged the output buffer of h2; see [`daemon::output_buffer`].
-    pub(crate) fn output_bytes(&self) -> usize {
-        self.0.lock().output_bytes
+    /// Memory that response headers have added to h2's output and HPACK buffers; see [`daemon::output_buffer`].
+    pub(crate) fn output_growth_bytes(&self) -> usize {
+        self.0.lock().output_growth_bytes
     }
 
     pub(crate) fn reader(&self) -> Reader {

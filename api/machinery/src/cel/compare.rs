@@ -10,7 +10,7 @@ use std::collections::HashMap;
 /// Values of different types are not equal, except for numbers.
 pub(super) fn equal(a: &Val<'_>, b: &Val<'_>, meter: &Meter) -> Outcome<bool> {
     // Comparing an item takes far longer than a byte of text, so a strict budget charges a unit.
-    meter.parse(1)?;
+    meter.slow_steps(1)?;
     Ok(match (a, b) {
         (Val::Null, Val::Null) | (Val::Optional(None), Val::Optional(None)) => true,
         (Val::Optional(Some(a)), Val::Optional(Some(b))) => equal(a, b, meter)?,

@@ -78,7 +78,7 @@ impl Meter {
     }
 
     /// Charges bytes that take long to parse, or values that are compared. In a strict budget each costs a unit.
-    pub(super) fn parse(&self, count: usize) -> Outcome<()> {
+    pub(super) fn slow_steps(&self, count: usize) -> Outcome<()> {
         if self.is_strict { self.units(count) } else { self.bytes(count) }
     }
 

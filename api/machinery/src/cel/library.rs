@@ -183,7 +183,7 @@ impl<'c, 'a> Args<'c, 'a> {
 
     fn str(&self, at: usize) -> Outcome<&'c str> {
         let text = self.uncharged_str(at)?;
-        self.meter.parse(text.len()).map(|()| text)
+        self.meter.slow_steps(text.len()).map(|()| text)
     }
 
     /// A string that the function only copies or compares. Unlike [`Self::str`], it costs no more in a strict budget.

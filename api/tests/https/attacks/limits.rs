@@ -139,12 +139,13 @@ async fn the_output_buffer_that_response_headers_have_enlarged_counts_as_memory(
             }
             std::io::Result::Ok(())
         };
+        // Closes only the tracker, so that `wait` returns once the connection has ended.
         connections.close();
-        let stays = client.then(|_| tokio::time::sleep(Duration::from_secs(20)));
+        let deadline = client.then(|_| tokio::time::sleep(Duration::from_secs(20)));
         tokio::select! {
             biased;
             () = connections.wait() => {}
-            () = stays => panic!("the connection is still open; HTTP/2: {http2}"),
+            () = deadline => panic!("the connection is still open; HTTP/2: {http2}"),
         }
     }
 }

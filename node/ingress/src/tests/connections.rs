@@ -107,7 +107,7 @@ async fn a_connection_ends_before_unread_response_headers_keep_megabytes() {
         let [high, low] = (2 * request + 1).to_be_bytes();
         let head = [0, 0, BLOCK.len() as u8, HEADERS, END_STREAM | END_HEADERS, 0, 0, high, low];
         if stream.write_all(&[&head, BLOCK].concat()).await.is_err() {
-            assert!(request > 20, "{request}");
+            assert!(request > 20, "the connection ended below the limit, after {request} requests");
             return;
         }
         // Fails or times out once the proxy has closed the connection of the client.

@@ -52,7 +52,7 @@ fn validate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
     let text = a.uncharged_str(1)?;
     match cost {
         Cost::Scan => a.meter.bytes(text.len())?,
-        Cost::Parse => a.meter.parse(text.len())?,
+        Cost::Parse => a.meter.slow_steps(text.len())?,
     }
     let errors = check(text);
     a.meter.bytes(errors.iter().map(String::len).sum())?;

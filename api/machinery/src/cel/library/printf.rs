@@ -65,7 +65,7 @@ fn clause_text(verb: char, precision: usize, value: &Val<'_>, meter: &Meter) -> 
 fn shown(value: &Val<'_>, is_nested: bool, meter: &Meter) -> Outcome<String> {
     meter.units(1)?;
     if is_nested && let Some(quoted) = content(value) {
-        meter.parse(quoted.len())?;
+        meter.slow_steps(quoted.len())?;
     }
     let nested = |value: Val<'_>| -> Outcome<String> {
         let part = shown(&value, true, meter)?;

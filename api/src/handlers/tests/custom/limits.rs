@@ -300,7 +300,7 @@ async fn a_small_event_counts_as_memory_until_it_is_converted() {
 }
 
 #[tokio::test]
-async fn an_event_counts_no_less_if_many_watches_wait_for_its_conversion() {
+async fn watches_that_await_one_conversion_still_count_its_event() {
     const PADDING_BYTES: usize = 100_000;
     let server = Server::with_hats().await;
     // Starts the cache, so that the watches share its events.
@@ -319,6 +319,7 @@ async fn an_event_counts_no_less_if_many_watches_wait_for_its_conversion() {
         assert!(futures::poll!(body.frame()).is_pending());
     }
     let kept_bytes: usize = counters.iter().map(|counter| counter.kept_bytes()).sum();
+    // The cache shares the object, so the watches count only a part of it.
     assert!(kept_bytes > PADDING_BYTES / 3, "{kept_bytes}");
 }
 
