@@ -175,14 +175,14 @@ impl Registry {
         self: &Arc<Self>,
         kind: &Arc<Kind>,
         user: &Arc<UserInfo>,
-        items: Vec<&Arc<Stored>>,
+        items: &[&Arc<Stored>],
     ) -> Result<Vec<Arc<Stored>>, Status> {
         if let Some(shown) = items.iter().map(|item| kind.custom()?.shown(item)).collect::<Option<Vec<_>>>() {
             return Ok(shown);
         }
         let (registry, kind, user) = (Arc::clone(self), Arc::clone(kind), Arc::clone(user));
         // Weak references: `Stored::kept_bytes` divides by the strong count, so clones would hide memory.
-        let items: Vec<_> = items.into_iter().map(Arc::downgrade).collect();
+        let items: Vec<_> = items.iter().copied().map(Arc::downgrade).collect();
         let mut task = JoinSet::<Result<_, Status>>::new();
         task.spawn(async move {
             let turns = match kind.custom() {

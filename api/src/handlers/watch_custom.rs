@@ -7,6 +7,7 @@ use api_machinery::status::Status;
 use api_storage::{EventKind, Predicate, Stored, Watch, WatchItem};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -109,42 +110,50 @@ impl Conversion {
         item.previous().filter(|_| !self.selected.matches_all())
     }
 
-    /// Converts the objects. Each is paired with true if the selector matches it.
-    async fn show(&self, objects: Vec<&Arc<Stored>>) -> Result<Vec<(Arc<Stored>, bool)>, Status> {
-        let objects = self.registry.show_events(&self.kind, &self.user, objects).await?;
-        let (mut shown, mut conditions) = (Vec::with_capacity(objects.len()), 0);
-        for object in objects {
+    /// Converts the objects of the events, and their previous states. Each is paired with true if the selector matches it.
+    /// The key is the [`address`] of the stored state.
+    async fn show(&self, items: &Items) -> Result<HashMap<usize, (Arc<Stored>, bool)>, Status> {
+        let mut states: Vec<_> = items.iter().flat_map(|item| [item.object(), self.previous(item)]).flatten().collect();
+        // The previous state of an event is often the object of an earlier one.
+        states.sort_unstable_by_key(|state| (state.resource_version(), address(state)));
+        states.dedup_by_key(|state| address(state));
+        // One call for all states, so that no results are kept while the watch waits for a turn.
+        let objects = self.registry.show_events(&self.kind, &self.user, &states).await?;
+        let (mut shown, mut conditions) = (HashMap::with_capacity(objects.len()), 0);
+        for (state, object) in states.into_iter().zip(objects) {
             conditions += self.selected.conditions();
             if conditions >= TURN_CONDITIONS_MAX {
                 conditions = 0;
                 tokio::task::yield_now().await;
             }
             let is_selected = self.selected.matches(&object);
-            shown.push((object, is_selected));
+            shown.insert(address(state), (object, is_selected));
         }
         Ok(shown)
     }
 
     async fn apply(self: Arc<Self>, items: Items) -> Result<Items, Status> {
-        // One call for both states, so that no results are kept while the watch waits for a turn.
-        let states = items.iter().flat_map(|item| [item.object(), self.previous(item)]).flatten().collect();
-        let (mut states, mut events) = (self.show(states).await?.into_iter(), Items::with_capacity(items.len()));
+        let (states, mut events) = (self.show(&items).await?, Items::with_capacity(items.len()));
         for item in items {
-            let Some((stored, (shown, is_selected))) = item.object().and_then(|stored| Some((stored, states.next()?)))
-            else {
+            let Some(stored) = item.object() else {
                 events.push(item);
                 continue;
             };
-            let (before, was_selected) =
-                self.previous(&item).and_then(|_| states.next()).unwrap_or_else(|| (Arc::clone(&shown), is_selected));
+            let (shown, is_selected) = &states[&address(stored)];
+            let (before, was_selected) = &states[&address(self.previous(&item).unwrap_or(stored))];
             events.push(match (was_selected, is_selected) {
-                (true, true) if Arc::ptr_eq(stored, &shown) => item,
-                (true, true) => item.converted(item.kind(), &shown),
-                (false, true) => item.converted(EventKind::Added, &shown),
-                (true, false) => item.converted(EventKind::Deleted, &before),
+                (true, true) if Arc::ptr_eq(stored, shown) => item,
+                (true, true) => item.converted(item.kind(), shown),
+                (false, true) => item.converted(EventKind::Added, shown),
+                (true, false) => item.converted(EventKind::Deleted, before),
                 (false, false) => continue,
             });
         }
         Ok(events)
     }
+}
+
+/// Identifies a state of an object while it exists.
+fn address(state: &Arc<Stored>) -> usize {
+    Arc::as_ptr(state).addr()
 }

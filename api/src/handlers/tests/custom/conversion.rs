@@ -138,6 +138,28 @@ async fn watches_of_all_users_share_one_conversion_even_if_the_first_is_not_read
     assert_eq!(webhook.take().len(), 1);
 }
 
+#[tokio::test]
+async fn a_watch_with_a_selector_converts_each_state_of_an_object_once() {
+    let webhook = testing::Server::start(convert).await;
+    let server = Server::with_converted_hats(&webhook).await;
+    // Starts the cache, so that consecutive events share a state.
+    server.get(HATS).await.expect(200);
+    let created = server.post(HATS, &hat("a", json!({"color": "blue"}))).await.expect(201);
+    for color in ["red", "green", "red"] {
+        server.patch(HAT, "merge-patch", &json!({"spec": {"color": color}})).await.expect(200);
+    }
+    // Waits until the cache has all events.
+    server.get(HATS).await.expect(200);
+    let version = created["metadata"]["resourceVersion"].as_str().unwrap();
+    let path = format!("{HATS_V2}?watch=1&fieldSelector=spec.colour=red&resourceVersion={version}");
+    let mut events = Events::open(&server, &path, "*/*").await;
+    for event in ["ADDED", "DELETED", "ADDED"] {
+        assert_eq!(events.expect(event, "a").await["spec"], json!({"colour": "red"}));
+    }
+    let objects = |seen: &testing::Seen| seen.body["request"]["objects"].as_array().unwrap().len();
+    assert_eq!(webhook.take().iter().map(objects).sum::<usize>(), 4);
+}
+
 /// Responds with the length that results in Go, which writes each `<` as six bytes.
 fn convert_with_escapes(path: &str, review: &Value) -> Value {
     let text = review["request"]["objects"][0]["spec"]["open"]["text"].as_str().unwrap();
