@@ -163,7 +163,7 @@ fn each_compared_item_costs_a_unit_in_a_strict_budget() {
 #[test]
 fn an_error_names_only_the_first_arguments_of_a_call() {
     let call = format!("size({})", ["x"; 1_000].join(","));
-    let message = Program::compile(&call, &[("x", Type::Int)]).err().expect("no overload").to_string();
+    let message = Program::compile(&call, &[("x", Type::Int)]).expect_err("no overload").to_string();
     assert!(message.contains("int, ...)") && message.matches("int").count() < 20, "{message}");
 }
 
