@@ -38,6 +38,7 @@ mod stored_bytes;
 mod subresources;
 mod typed_size;
 mod views;
+mod watch_memory;
 mod watches;
 mod webhook_memory;
 mod webhook_services;

@@ -4,6 +4,7 @@ use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
 use crate::filters::request_info::RequestInfo;
 use crate::http::query::escape;
+use crate::http::usage::text_bytes;
 use crate::http::{Body, BoxError, RequestContext};
 use ::http::header::{HeaderName, HeaderValue, LOCATION};
 use ::http::request::Parts;
@@ -105,8 +106,7 @@ pub(crate) struct Counted {
 impl Counted {
     /// Also counts the head of the request. The connection to the backend keeps its buffer, and proxies keep the path and the host.
     pub(crate) fn with_head(mut self, info: &RequestInfo, head: &Parts) -> Self {
-        let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        self.bytes += 2 * (info.path().len() + info.query().raw().len() + headers.sum::<usize>());
+        self.bytes += 2 * (info.path().len() + info.query().raw().len() + text_bytes(&head.headers));
         self
     }
 

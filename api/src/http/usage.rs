@@ -525,7 +525,7 @@ impl Drop for Running {
 }
 
 /// The length of all names and values.
-fn text_bytes(headers: &HeaderMap) -> usize {
+pub(super) fn text_bytes(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 

@@ -184,7 +184,7 @@ async fn serve(
     let stream = InspectWriter::new(stream, |output: &[u8]| unread.count_resets(output));
     let stream = Measured::new(stream, |bytes| {
         unread.set_output_growth_bytes(bytes);
-        // The client may send no further input.
+        // Checks now, because the next input of the client may never come.
         check_limits.lock()(&[]);
     });
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));

@@ -2,6 +2,11 @@
 
 use super::*;
 
+/// A frame type of HTTP/2.
+const SETTINGS: u8 = 4;
+/// The flag of the last frame of a header block.
+const END_HEADERS: u8 = 4;
+
 #[tokio::test]
 async fn key_updates_of_a_client_that_does_not_read_queue_no_responses() {
     const UPDATES: usize = 2000;
@@ -53,7 +58,6 @@ async fn key_updates_of_a_client_that_does_not_read_queue_no_responses() {
 #[tokio::test]
 async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
     const HEADERS: u8 = 1;
-    const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const UNKNOWN: u8 = 0xff;
     const END_STREAM_AND_HEADERS: u8 = 5;
@@ -85,8 +89,6 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
 #[tokio::test]
 async fn a_connection_ends_before_unread_response_headers_keep_megabytes() {
     use daemon::frames::{END_STREAM, HEADERS, PREFACE};
-    const SETTINGS: u8 = 4;
-    const END_HEADERS: u8 = 4;
     // HEAD https://shop.test/gone
     const BLOCK: &[u8] = b"\x02\x04HEAD\x87\x04\x05/gone\x01\x09shop.test";
     // SETTINGS_MAX_FRAME_SIZE is 8 MiB.
@@ -134,9 +136,7 @@ async fn the_connection_to_an_endpoint_that_does_not_read_ends_after_its_request
 async fn streams_with_protocol_errors_count_as_reset() {
     use daemon::frames::{DATA, END_STREAM, HEADERS, PREFACE};
     const RST_STREAM: u8 = 3;
-    const SETTINGS: u8 = 4;
     const GOAWAY: u8 = 7;
-    const END_HEADERS: u8 = 4;
     let (informers, Options { https, .. }, _supervisor) = proxy(18150).await;
     let tls = issue_certificate(&informers, "1");
     let connect = async || tls.connect("shop.test".try_into().unwrap(), TcpStream::connect(https).await?).await;
