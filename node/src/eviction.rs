@@ -193,7 +193,8 @@ async fn evict(shared: &Arc<Shared>, policy: &Policy, shortage: &Shortage, mut c
 async fn used(shared: &Shared, pod: &Pod, shortage: &Shortage) -> Used {
     let resource = shortage.signal.resource();
     if let Some(setup) = shared.setup.as_ref().filter(|_| resource.is_disk()) {
-        return shortage.files.used(pod, setup.measure_pod(pod, &shared.runtime).await, resource);
+        let (usage, _) = setup.measure_pod(pod, &shared.runtime).await;
+        return shortage.files.used(pod, usage, resource);
     }
     let usage = shared.cgroups.as_ref().and_then(|cgroups| cgroups.usage_of(pod, None)).unwrap_or_default();
     Used { total: if resource == Resource::Pids { usage.threads } else { usage.working_set_bytes }, ..Used::default() }

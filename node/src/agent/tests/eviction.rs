@@ -95,6 +95,22 @@ async fn no_container_starts_after_an_eviction_has_interrupted_a_stop() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shim_that_hangs_does_not_lengthen_the_pause_between_disk_statistics() {
+    let (folder, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("writable_layer", Fault::Hangs);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod("p"))]);
+    let (mut options, mut real) = options(folder.path());
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}").unwrap().into();
+    options.real = Some(real);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("writable_layer")).await;
+    runtime.forget_calls();
+    let next = tokio::time::timeout(Duration::from_secs(4 * 60), until(|| runtime.was_called("writable_layer")));
+    next.await.expect("2 minutes for the shim and a pause of 1 minute");
+}
+
+#[tokio::test(start_paused = true)]
 async fn disk_usage_includes_containers_that_are_not_in_the_status() {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
     run_containers(&runtime, "p", &["c"], "web").await;
@@ -103,7 +119,7 @@ async fn disk_usage_includes_containers_that_are_not_in_the_status() {
     let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
     let pod: Pod = serde_json::from_value(pod("p")).unwrap();
     let runtime: Arc<dyn Runtime> = Arc::new(runtime);
-    let usage = setup.measure_pod(&pod, &runtime).await;
+    let (usage, _) = setup.measure_pod(&pod, &runtime).await;
     assert_eq!(Vec::from_iter(usage.layers.into_keys()), ["c"]);
 }
 
@@ -119,7 +135,7 @@ async fn disk_usage_includes_previous_containers_and_sandboxes() {
     let (options, real) = options(folder.path());
     let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
     let pod: Pod = serde_json::from_value(pod("p")).unwrap();
-    let usage = setup.measure_pod(&pod, &(Arc::new(runtime) as Arc<dyn Runtime>)).await;
+    let (usage, _) = setup.measure_pod(&pod, &(Arc::new(runtime) as Arc<dyn Runtime>)).await;
     assert_eq!((usage.files >> 20, usage.disk_bytes(&pod) - usage.files, usage.layers["c"]), (1, 2000, 1000));
 }
 

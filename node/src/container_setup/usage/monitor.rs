@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Pods that are measured at the same time; each occupies a thread.
+/// Pods whose files are measured at the same time; each occupies a thread.
 pub(in crate::container_setup) const MEASURED_PODS_MAX: usize = 2;
 /// Longest wait for the runtime to report all layers of a pod. They share a shim, which can hang.
 const LAYERS_MAX: Duration = Duration::from_secs(2 * 60);
@@ -50,9 +50,10 @@ impl Folders {
 }
 
 impl ContainerSetup {
-    /// Measures a pod with all its containers, including previous ones. The status is only a fallback, because a pod can keep its containers
-    /// out of it, for example with a long `postStart` hook.
-    pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> Usage {
+    /// Measures a pod with all its containers, including previous ones. Also returns the time spent on its files.
+    ///
+    /// The status is only a fallback, because a pod can keep its containers out of it, for example with a long `postStart` hook.
+    pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> (Usage, Duration) {
         let mut listed = runtime.list_containers(Some(uid(pod))).await.unwrap_or_default();
         listed.sort_by_key(|one| (one.attempt, one.created_at));
         let sandboxes = runtime.list_pod_sandboxes(Some(uid(pod))).await.unwrap_or_default();
@@ -64,10 +65,10 @@ impl ContainerSetup {
             unlisted.remove(&one.name);
         }
         let ids = listed.into_iter().map(|one| (one.name, one.id)).chain(unlisted).collect();
-        self.measure(Folders::of(self, pod, of_runtime), ids, Arc::clone(runtime)).await.0
+        self.measure(Folders::of(self, pod, of_runtime), ids, Arc::clone(runtime)).await
     }
 
-    /// Measures a pod with its running containers. Also returns the duration of the measurement.
+    /// Measures a pod with its running containers. Also returns the time spent on its files.
     pub(crate) async fn measure_running(
         &self,
         pod: &Pod,
@@ -80,7 +81,7 @@ impl ContainerSetup {
         self.measure(Folders::of(self, pod, of_runtime), containers, Arc::clone(runtime)).await
     }
 
-    /// Measures a pod and returns its usage with the duration of the measurement. Parts that cannot be measured, such as
+    /// Measures a pod and returns its usage with the time spent on its files. Parts that cannot be measured, such as
     /// a container that has just been removed, count as 0. `containers` are names and IDs, oldest first.
     async fn measure(
         &self,
@@ -88,19 +89,21 @@ impl ContainerSetup {
         containers: Vec<(String, String)>,
         runtime: Arc<dyn Runtime>,
     ) -> (Usage, Duration) {
-        let Ok(slot) = Arc::clone(&self.measuring).acquire_owned().await else { return Default::default() };
-        let began = Instant::now();
+        // The runtime reports cached values. Waiting for them loads no disk, so it takes no slot and does not count as time spent.
+        let layers_deadline = Instant::now() + LAYERS_MAX;
         let mut usage = Usage::default();
         for (name, id) in containers {
-            let reported = tokio::time::timeout_at(began + LAYERS_MAX, runtime.writable_layer(&id)).await;
+            let reported = tokio::time::timeout_at(layers_deadline, runtime.writable_layer(&id)).await;
             let layer = reported.ok().and_then(Result::ok).unwrap_or_default();
             usage.previous_layers += usage.containers.insert(name, layer.bytes).unwrap_or(0);
             usage.inodes += layer.inodes;
         }
+        let Ok(slot) = Arc::clone(&self.measuring).acquire_owned().await else { return Default::default() };
+        let began = Instant::now();
         // Ends the thread when this future is dropped.
         let abandoned = CancellationToken::new();
         let _guard = abandoned.clone().drop_guard();
-        let deadline = Instant::now() + MEASUREMENT_MAX;
+        let deadline = began + MEASUREMENT_MAX;
         let measured = tokio::task::spawn_blocking(move || {
             let _slot = slot;
             let is_over = || abandoned.is_cancelled() || Instant::now() > deadline;
@@ -165,9 +168,29 @@ mod tests {
         let runtime = FaultyRuntime::new();
         runtime.inject("writable_layer", Fault::Takes(Duration::from_secs(120)));
         let (runtime, began): (Arc<dyn Runtime>, _) = (Arc::new(runtime), Instant::now());
-        let usage = setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await;
+        let (usage, _) = setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await;
         assert!(began.elapsed() < Duration::from_secs(150), "{:?}", began.elapsed());
         assert!(usage.volumes["v"] >= 1 << 20 && usage.containers.len() == 3, "{usage:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_whose_shims_hang_do_not_delay_the_measurement_of_another_pod() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let runtime = FaultyRuntime::new();
+        runtime.inject("writable_layer", Fault::Hangs);
+        let (runtime, began): (Arc<dyn Runtime>, _) = (Arc::new(runtime), Instant::now());
+        let hanging = json!({"spec": {"containers": [{"name": "c"}]},
+            "status": {"containerStatuses": [{"name": "c", "containerID": "fake://c"}]}});
+        let mut pods: Vec<Pod> = vec![serde_json::from_value(hanging).unwrap(); MEASURED_PODS_MAX];
+        pods.push(Pod::default());
+        let ended_after = async |pod| {
+            setup.measure_pod(pod, &runtime).await;
+            began.elapsed()
+        };
+        let times = futures::future::join_all(pods.iter().map(ended_after)).await;
+        assert!(times[0] >= LAYERS_MAX && times[MEASURED_PODS_MAX] < LAYERS_MAX, "{times:?}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,6 +200,6 @@ mod tests {
         let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
         let pod = json!({"status": {"containerStatuses": [{"name": root.path(), "containerID": "fake://x"}]}});
         let runtime: Arc<dyn Runtime> = Arc::new(FaultyRuntime::new());
-        assert!(setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await.containers.is_empty());
+        assert!(setup.measure_pod(&serde_json::from_value(pod).unwrap(), &runtime).await.0.containers.is_empty());
     }
 }
