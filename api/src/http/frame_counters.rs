@@ -8,15 +8,14 @@
 
 use crate::http::connection::{FRAME_BYTES_MAX, HEADER_BYTES_MAX};
 use daemon::frames::{
-    CONTINUATION, DATA, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE, SentResets,
-    TABLE_ENTRIES_MAX,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, Frames, HEADERS, Head, MEMORY_PER_INPUT_BYTE, PUSH_PROMISE,
+    SentResets, TABLE_ENTRIES_MAX,
 };
 use daemon::unsent::HEADER_OVERHEAD_BYTES;
 
 /// Trailers that a client may send on one connection. More end the connection.
 pub(crate) const TRAILER_BYTES_MAX: usize = 4 * 1024;
 
-const END_HEADERS: u8 = 4;
 /// Maximum number of headers that h2 keeps for a block. HPACK adds 32 bytes to the size of each.
 const HEADERS_MAX: usize = HEADER_BYTES_MAX as usize / 32;
 /// Shorter DATA frames are counted, except the first and the last one of a body. Ordinary clients send very few.

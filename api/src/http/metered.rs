@@ -118,13 +118,10 @@ mod tests {
     use super::*;
     use crate::auth::UserInfo;
     use crate::http::usage::UnreadBody;
+    use daemon::frames::{CONTINUATION, END_HEADERS, HEADERS, PUSH_PROMISE};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     const DATA: u8 = 0;
-    const HEADERS: u8 = 1;
-    const PUSH_PROMISE: u8 = 5;
-    const CONTINUATION: u8 = 9;
-    const END_HEADERS: u8 = 4;
 
     #[tokio::test]
     async fn acknowledgements_of_a_long_watch_do_not_count_as_an_incomplete_request() {

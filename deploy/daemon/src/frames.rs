@@ -23,6 +23,8 @@ const STREAM_CLOSED: u8 = 5;
 const REFUSED_STREAM: u8 = 7;
 /// The flag of the last frame of a request.
 pub const END_STREAM: u8 = 1;
+/// The flag of the last frame of a header block.
+pub const END_HEADERS: u8 = 4;
 /// Maximum number of entries in the HPACK table, which has 4 KiB. The smallest pseudo-header, an empty `:path`, takes 37 bytes.
 pub const TABLE_ENTRIES_MAX: usize = 4096 / 37;
 /// Estimated memory per byte of input. Buffers grow by doubling, and Huffman decoding expands by up to 8/5.

@@ -234,7 +234,7 @@ fn limit_buffers(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use daemon::frames::{DATA, HEADERS, PREFACE_BYTES};
+    use daemon::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE_BYTES};
 
     /// Returns a connection that keeps 512 KiB, and the states of its tokens `drain` and `close`.
     fn half_mib_connection(budgets: &Budgets, client: u8) -> (impl FnMut(&[u8]) + use<>, [bool; 2]) {
@@ -339,8 +339,6 @@ mod tests {
 
     #[test]
     fn a_connection_ends_before_its_trailers_keep_megabytes() {
-        const END_HEADERS: u8 = 4;
-        const END_STREAM: u8 = 1;
         let close = CancellationToken::new();
         let shares = Budgets::new().shares([192, 0, 2, 1].into());
         let mut read = limit_buffers(Unread::default(), shares, close.child_token(), close.clone());

@@ -4,7 +4,7 @@
 //! This server does not decode request headers at all, since the socket has no other method.
 
 use super::device_api::RegisterRequest;
-use daemon::frames::PREFACE;
+use daemon::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -20,14 +20,10 @@ const ERROR_BYTES_MAX: usize = 1024;
 /// The flag for compression and the length, which precede a message of gRPC.
 const PREFIX_BYTES: usize = 5;
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
 const ACK: u8 = 1;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 
 /// A request that has arrived completely.

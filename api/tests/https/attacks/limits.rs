@@ -7,6 +7,7 @@ use api::http::connection::Service;
 use api::http::connections::{Connections, Limits};
 use api::http::tls::{self, ServerTls, TlsMaterial};
 use api::http::{Body, Peer, RequestBody};
+use daemon::frames::{END_HEADERS, END_STREAM};
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use http::{Request, Response};
@@ -28,8 +29,6 @@ const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
 
 struct Hello;
 

@@ -4,8 +4,6 @@ use super::*;
 
 /// A frame type of HTTP/2.
 const SETTINGS: u8 = 4;
-/// The flag of the last frame of a header block.
-const END_HEADERS: u8 = 4;
 
 #[tokio::test]
 async fn key_updates_of_a_client_that_does_not_read_queue_no_responses() {
@@ -88,7 +86,7 @@ async fn a_connection_ends_before_its_header_table_keeps_megabytes() {
 
 #[tokio::test]
 async fn a_connection_ends_before_unread_response_headers_keep_megabytes() {
-    use daemon::frames::{END_STREAM, HEADERS, PREFACE};
+    use daemon::frames::{END_HEADERS, END_STREAM, HEADERS, PREFACE};
     // HEAD https://shop.test/gone
     const BLOCK: &[u8] = b"\x02\x04HEAD\x87\x04\x05/gone\x01\x09shop.test";
     // SETTINGS_MAX_FRAME_SIZE is 8 MiB.
@@ -134,7 +132,7 @@ async fn the_connection_to_an_endpoint_that_does_not_read_ends_after_its_request
 
 #[tokio::test]
 async fn streams_with_protocol_errors_count_as_reset() {
-    use daemon::frames::{DATA, END_STREAM, HEADERS, PREFACE};
+    use daemon::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE};
     const RST_STREAM: u8 = 3;
     const GOAWAY: u8 = 7;
     let (informers, Options { https, .. }, _supervisor) = proxy(18150).await;
