@@ -441,7 +441,7 @@ async fn watches_of_metadata_in_protobuf_start_in_turns() {
 }
 
 #[tokio::test]
-async fn the_yaml_lists_of_a_user_are_converted_in_turns() {
+async fn lists_of_several_short_objects_are_converted_in_turns() {
     const REQUESTS: usize = 25;
     let server = Server::start().await;
     for name in ["a", "b"] {
@@ -450,10 +450,13 @@ async fn the_yaml_lists_of_a_user_are_converted_in_turns() {
     // Waits for the cache.
     server.get(MAPS).await.expect(200);
     let path = format!("{MAPS}?resourceVersion=0");
-    let requests = (0..REQUESTS).map(|_| server.send(Method::GET, &path, &[("accept", "application/yaml")], ""));
-    let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
-    assert!(replies.iter().all(|reply| reply.code == 200));
-    assert!(polls >= REQUESTS, "{polls} polls");
+    for accept in ["application/yaml", "application/json;as=Table;v=v1;g=meta.k8s.io"] {
+        let headers = [("accept", accept)];
+        let requests = (0..REQUESTS).map(|_| server.send(Method::GET, &path, &headers, ""));
+        let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
+        assert!(replies.iter().all(|reply| reply.code == 200));
+        assert!(polls >= REQUESTS, "{accept}: {polls} polls");
+    }
 }
 
 #[tokio::test(start_paused = true)]
