@@ -26,7 +26,9 @@ impl Backoff {
         if finished.as_second() - started.as_second() > RESET_SECONDS {
             return 0;
         }
-        (finished.as_second() + wait - now.as_second()).max(0)
+        // Negative if the clock was set back.
+        let waited = now.as_second() - finished.as_second();
+        if (0..*wait).contains(&waited) { wait - waited } else { 0 }
     }
 
     /// The current delay in seconds, for the message of `CrashLoopBackOff`.
@@ -52,5 +54,18 @@ impl Backoff {
             _ => FIRST_SECONDS,
         };
         self.waits.insert(container.to_owned(), (next, now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_back_does_not_lengthen_the_back_off() {
+        let (ahead, now) = (Timestamp::from_second(100_000).unwrap(), Timestamp::from_second(1000).unwrap());
+        let mut backoff = Backoff::default();
+        backoff.restarted("c", ahead, ahead);
+        assert_eq!(backoff.seconds_left("c", ahead, now), 0);
     }
 }

@@ -57,6 +57,9 @@ pub struct Plan {
     pub recheck_seconds: Option<i64>,
     /// Containers whose restart waits for the end of their back-off.
     pub backing_off: BTreeSet<String>,
+    /// App containers that the agent has stopped, and that run again although the spec alone would not restart them. Their start can
+    /// be in a later plan, for example after a back-off or after the init containers of a new sandbox.
+    pub to_replace: BTreeSet<String>,
     /// Set if the pod as a whole has failed.
     pub failure: Option<PodFailure>,
 }
@@ -140,6 +143,11 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
     }
     plan.recheck_seconds = deadline_seconds(pod, now);
     let has_finished = is_done(spec, observed, health);
+    if !has_finished {
+        let to_replace =
+            spec.containers.iter().filter(|container| awaits_replacement(spec, container, observed, health));
+        plan.to_replace = to_replace.map(|container| container.name.clone()).collect();
+    }
     if observed.sandbox().is_none() && !has_finished {
         for container in observed.running() {
             let message = format!("Stopping container {}", container.name);
@@ -365,6 +373,14 @@ pub(super) fn has_succeeded(spec: &PodSpec, observed: &Observed, health: &Health
 fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
     let exit_code = exit_code(container, observed, health);
     exit_code.is_some_and(|code| !is_restarted(container, policy(spec, container), code, health))
+}
+
+/// True if an app container has ended, and runs again only because the agent has stopped it.
+fn awaits_replacement(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
+    let ended = observed.newest(&container.name).filter(|newest| newest.state == ContainerState::Exited);
+    health.replaced.contains(&container.name)
+        && ended.is_some_and(|ended| !is_restarted_by_spec(spec, container, ended.exit_code))
+        && !is_container_done(spec, container, observed, health)
 }
 
 /// True if a rule or the policy restarts a container that has ended. A container that the agent has stopped, for example after a failed

@@ -264,7 +264,7 @@ impl StatusBuilder<'_> {
                 }
                 // After `terminated`, the API server would reject the status of the next run.
                 ContainerState::Exited
-                    if self.to_start.contains(name)
+                    if (self.to_start.contains(name) || self.plan.to_replace.contains(name))
                         && !plan::is_restarted_by_spec(self.spec, container, current.exit_code) =>
                 {
                     (waiting(self.default_waiting_reason(), None), ended(Some(current)))

@@ -33,6 +33,8 @@ pub(crate) struct FaultyRuntime {
     pub(crate) inner: FakeRuntime,
     faults: Arc<Mutex<HashMap<&'static str, Fault>>>,
     called: Arc<Mutex<HashSet<&'static str>>>,
+    /// If true, containers exit with 0 when they are stopped.
+    pub(crate) exits_cleanly: bool,
     /// Replaces the version of the inner runtime.
     pub(crate) version: Option<Version>,
     pub(crate) handlers: Arc<Mutex<Vec<Handler>>>,
@@ -61,6 +63,7 @@ impl FaultyRuntime {
             inner: FakeRuntime::new(Options::default()),
             faults: Arc::default(),
             called: Arc::default(),
+            exits_cleanly: false,
             version: None,
             handlers: Arc::default(),
             has_strict_groups: None,
@@ -187,6 +190,9 @@ impl Runtime for FaultyRuntime {
 
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
         self.before("stop_container").await?;
+        if self.exits_cleanly {
+            self.inner.crash(id, 0);
+        }
         self.inner.stop_container(id, grace).await
     }
 

@@ -87,3 +87,41 @@ async fn a_new_agent_stops_the_sandbox_of_a_pod_that_has_already_ended() {
     let _node = start_real_node(&api, &runtime).await;
     until(|| sandbox().ips.is_empty()).await;
 }
+
+/// The pod of a Job that restarts failed containers, and a runtime whose containers exit with 0 when they are stopped.
+fn job_that_exits_cleanly() -> (Value, FaultyRuntime) {
+    let (mut pod, mut runtime) = (pod("p"), FaultyRuntime::new());
+    pod["spec"]["restartPolicy"] = json!("OnFailure");
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    runtime.exits_cleanly = true;
+    (pod, runtime)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_does_not_succeed_during_the_back_off_after_failed_probes() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    pod["spec"]["containers"][0]["livenessProbe"] = json!({"exec": {"command": ["false"]}, "failureThreshold": 1});
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let is_backing_off =
+        |status: &Value| status["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
+    until(|| api.writes().iter().any(|write| is_backing_off(&write.body["status"]))).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_with_a_sidecar_runs_again_after_the_loss_of_its_sandbox() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    pod["spec"]["initContainers"] = json!([{"name": "s", "image": "web", "restartPolicy": "Always"}]);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+    runtime.inner.kill_sandbox_process(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    until(|| runtime.created().iter().any(|one| one.name == "c" && one.attempt == 1)).await;
+    for write in api.writes() {
+        let status = &write.body["status"];
+        assert_ne!(status["phase"], "Succeeded");
+        assert!(status["containerStatuses"][0]["state"]["terminated"].is_null(), "this state would be final");
+    }
+}
