@@ -61,7 +61,7 @@ async fn reconcile(client: &Client, name: &str, deletion_times: &DeletionTimes) 
     if !is_terminating(&namespace.metadata) || !namespace.spec.as_ref().is_some_and(has_our_finalizer) {
         return Ok(Next::Wait);
     }
-    let findings = empty::empty(client, name).await;
+    let findings = empty::empty(client, &namespace).await;
     empty::report(client, &namespace, &findings).await?;
     // If the informer has not shown this namespace yet, its event will queue the key again.
     let Some(age) = deletion_times.lock().get(uid(&namespace.metadata)).map(Instant::elapsed) else {
@@ -111,6 +111,10 @@ mod tests {
         Arc::new(Mutex::new([(uid.to_owned(), Instant::now())].into()))
     }
 
+    fn namespace(server: &Server) -> Namespace {
+        crate::testing::typed(server.get(NAMESPACE).unwrap())
+    }
+
     fn finalizers(server: &Server) -> serde_json::Value {
         server.get(NAMESPACE).unwrap()["spec"]["finalizers"].clone()
     }
@@ -121,6 +125,20 @@ mod tests {
         // The informer showed a terminating namespace of this name.
         assert_eq!(reconcile(&server.client(), "a", &deletion_times("old")).await.unwrap(), Next::Wait);
         assert_eq!(server.writes(), [""; 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_namespace_that_is_replaced_while_it_is_emptied_keeps_its_objects() {
+        let (server, new) = (server("old", true), server("new", false).get(NAMESPACE).unwrap());
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |_, path| {
+            if path.ends_with("/configmaps") {
+                own.put(NAMESPACE, new.clone());
+            }
+        });
+        reconcile(&client, "a", &deletion_times("old")).await.unwrap();
+        assert!(server.get("/api/v1/namespaces/a/configmaps/m").is_some());
+        assert_eq!(finalizers(&server), json!(["kubernetes"]));
     }
 
     // proves: CT-10
@@ -152,7 +170,8 @@ mod tests {
     async fn the_deleted_objects_of_a_namespace_are_read_in_pieces() {
         let server = server("u", true);
         let (client, maps) = (server.client(), "/api/v1/namespaces/a/configmaps");
-        let findings = crate::testing::assert_reads_in_pieces(&server, maps, empty::empty(&client, "a")).await;
+        let findings =
+            crate::testing::assert_reads_in_pieces(&server, maps, empty::empty(&client, &namespace(&server))).await;
         assert!(findings.is_empty());
     }
 
@@ -165,7 +184,7 @@ mod tests {
             let path = format!("{NAMESPACE}/configmaps/{name}");
             server.put(path.as_str(), json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
         }
-        let findings = empty::empty(&server.client(), "a").await;
+        let findings = empty::empty(&server.client(), &namespace(&server)).await;
         assert_eq!(findings.finalizers.len(), 256);
         assert!(findings.finalizers.contains_key("example.com/000"));
         assert!(findings.finalizers.values().all(|count| *count == 2));

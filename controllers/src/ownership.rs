@@ -124,7 +124,7 @@ pub(crate) async fn check_selected(selector: Option<&LabelSelector>, new: &impl 
 }
 
 /// Reads the owner from the server and fails unless it is the same object and is not being deleted.
-async fn check_live<O>(owner: &O, owners: &Api<O>) -> Result<(), kube::Error>
+pub(crate) async fn check_live<O>(owner: &O, owners: &Api<O>) -> Result<(), kube::Error>
 where
     O: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
 {

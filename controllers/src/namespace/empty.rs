@@ -22,7 +22,7 @@ const LISTED_MAX: u32 = 500;
 const FINALIZER_NAMES_MAX: usize = 256;
 
 /// Deletes all objects, first the pods and the others when no pod is left. Returns the objects that remain and all errors.
-pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
+pub(super) async fn empty(client: &Client, namespace: &Namespace) -> Findings {
     let mut findings = Findings::default();
     let (mut kinds, gaps) = match discover::kinds_and_gaps(client).await {
         Ok(kinds) => kinds,
@@ -58,9 +58,15 @@ pub(super) async fn empty(client: &Client, namespace: &str) -> Findings {
     findings
 }
 
-async fn empty_kind(client: &Client, namespace: &str, kind: &Kind, findings: &mut Findings) -> Result<(), Error> {
+async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings: &mut Findings) -> Result<(), Error> {
+    let namespace = name(&emptied.metadata);
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind.resource);
     if api.list_metadata(&ListParams::default().limit(1)).await?.items.is_empty() {
+        return Ok(());
+    }
+    // The kinds before this one can have taken long. Meanwhile an administrator can have removed the finalizer, and created a new
+    // namespace with this name.
+    if Api::<Namespace>::all(client.clone()).get_metadata(namespace).await?.metadata.uid != emptied.metadata.uid {
         return Ok(());
     }
     let collection = Request::new(api.resource_url());

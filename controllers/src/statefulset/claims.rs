@@ -2,13 +2,15 @@
 
 use super::{identity, retention};
 use crate::objects::{error_message, name, uid};
+use crate::ownership;
 use crate::replacements::Replacements;
 use api_client::events::Level;
 use api_client::{Informer, Recorder};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::PostParams;
-use kube::{Api, Client};
+use kube::core::NamespaceResourceScope;
+use kube::{Api, Client, Resource};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,6 +158,11 @@ impl Claims {
         let (api, own) = (self.api(set), name(&claim.metadata).to_owned());
         let mut is_live = false;
         while let Some(owners) = retention::owners(&claim, set, pod) {
+            // The set can have been deleted with `--cascade=orphan` since this reconciliation began. The garbage collector would then
+            // delete the claim because of the new reference.
+            if owners.iter().any(|owner| owner.uid == uid(&set.metadata)) {
+                ownership::check_live(set, &self.api(set)).await?;
+            }
             claim.metadata.owner_references = Some(owners);
             match api.replace(&own, &PostParams::default(), &claim).await {
                 // A new claim changes several times while it is bound.
@@ -173,7 +180,7 @@ impl Claims {
         identity::claims(set, pod).iter().filter_map(|(key, _)| self.informer.index().get(key)).collect()
     }
 
-    fn api(&self, set: &StatefulSet) -> Api<PersistentVolumeClaim> {
+    fn api<K: Resource<DynamicType = (), Scope = NamespaceResourceScope>>(&self, set: &StatefulSet) -> Api<K> {
         Api::namespaced(self.client.clone(), set.metadata.namespace.as_deref().unwrap_or_default())
     }
 }

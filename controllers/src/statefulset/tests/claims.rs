@@ -119,3 +119,26 @@ async fn a_collected_claim_is_created_again_with_a_delay() {
         server.remove("/api/v1/namespaces/a/persistentvolumeclaims/data-db-0");
     }
 }
+
+#[tokio::test]
+async fn a_claim_does_not_get_an_owner_that_was_deleted_during_the_reconciliation() {
+    const CLAIM: &str = "/api/v1/namespaces/a/persistentvolumeclaims/data-db-1";
+    let set = set(json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}));
+    let orphaning = json!({"uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["orphan"]});
+    for (live, is_owned) in [
+        (Some(json!({"uid": "u"})), true),
+        (Some(orphaning), false),
+        (Some(json!({"uid": "new"})), false),
+        (None, false),
+    ] {
+        let server = Server::with([(CLAIM, json!({"metadata": {"name": "data-db-1", "namespace": "a"}}))]);
+        if let Some(metadata) = &live {
+            server.put("/apis/apps/v1/namespaces/a/statefulsets/db", json!({"metadata": metadata}));
+        }
+        let context = testing::context(&server.client());
+        context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+        let claims = Claims::new(server.client(), &context.informers.claims, testing::recorder());
+        assert_eq!(claims.set_owners(&set, &pod("1 new")).await.is_ok(), is_owned, "{live:?}");
+        assert_eq!(server.get(CLAIM).unwrap()["metadata"]["ownerReferences"].is_array(), is_owned, "{live:?}");
+    }
+}
