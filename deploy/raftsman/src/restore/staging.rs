@@ -87,10 +87,10 @@ impl Drop for Staging {
 /// Completes a restore that crashed after its commit, before the directory is used. Returns false if there was none.
 ///
 /// # Errors
-/// The directory has only the data of a restore without a commit. A server would begin an empty cluster there.
+/// The directory has the data of a restore without a commit, and no other state. A server would begin an empty cluster there.
 pub(crate) fn finish(data_dir: &Path) -> Result<bool> {
     let partial = data_dir.join(PARTIAL);
-    if partial.exists() && check_empty(data_dir).is_ok() {
+    if partial.exists() && !has_state(data_dir)? {
         bail!(
             "a restore or import to {} has not finished: repeat it if it was interrupted, or delete {} to begin without data",
             data_dir.display(),
@@ -98,6 +98,12 @@ pub(crate) fn finish(data_dir: &Path) -> Result<bool> {
         );
     }
     move_up(data_dir)
+}
+
+/// True if a server or a store has used the directory. Other files, such as a log, do not count.
+fn has_state(data_dir: &Path) -> Result<bool> {
+    let is_of_server = ["store", crate::server::etcd::FOLDER].iter().any(|name| data_dir.join(name).exists());
+    Ok(is_of_server || store::member::is_in_use(&store::Config::single(data_dir))?)
 }
 
 /// Moves the data of a committed restore to its place. Returns false if there was none.
@@ -235,6 +241,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join(PARTIAL)).unwrap();
         assert!(finish(folder.path()).is_err_and(|error| error.to_string().contains("not finished")));
+        fs::write(folder.path().join("etcd.log"), "").unwrap();
+        assert!(finish(folder.path()).is_err(), "a log file is no data");
         fs::create_dir(folder.path().join("store")).unwrap();
         assert!(!finish(folder.path()).unwrap(), "a server that has its own data still starts");
     }
