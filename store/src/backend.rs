@@ -77,6 +77,8 @@ impl Backend {
     pub(crate) fn open(root: &Path) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         let number = current_number(root)?;
+        // A kill can have interrupted `select` before its sync. The number must be durable before other generations are removed.
+        sync_directory(root)?;
         for entry in fs::read_dir(root)? {
             let entry = entry?;
             let name = entry.file_name();

@@ -24,6 +24,7 @@ use std::time::Duration;
 use store_client::{Code, Error};
 use store_mvcc::{Applied, Mvcc, Pending};
 use store_types::{Command, Operation};
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, Generation};
 use crate::probe::{self, Bug};
@@ -62,6 +63,8 @@ pub(crate) struct State {
     alarmed: AtomicBool,
     /// Set from the detection of damage until the member has resumed with another database.
     suspended: watch::Sender<Option<Suspension>>,
+    /// Cancelled by [`Self::abandon`].
+    abandoned: CancellationToken,
 }
 
 /// The time during which a member is out of service because its database is damaged.
@@ -163,6 +166,7 @@ impl State {
             watch_progress_notify_interval,
             running: AtomicBool::new(false),
             suspended: watch::Sender::new(suspended),
+            abandoned: CancellationToken::new(),
             commit_seconds,
         })
     }
@@ -253,6 +257,16 @@ impl State {
     pub(crate) async fn wait_intact(&self) {
         // The sender lives in self: the wait cannot fail.
         let _ = self.suspended.subscribe().wait_for(Option::is_none).await;
+    }
+
+    /// Stops the member, because the state in use may not be the one that the next start opens.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.cancel();
+    }
+
+    /// Waits for [`Self::abandon`].
+    pub(crate) async fn wait_abandoned(&self) {
+        self.abandoned.cancelled().await;
     }
 
     /// Measures the bytes on disk.

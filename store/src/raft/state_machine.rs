@@ -4,6 +4,7 @@
 use futures::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftLogReader, RaftSnapshotBuilder, RaftStateMachine};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::checkpoints::Checkpoints;
@@ -49,23 +50,31 @@ impl StateMachine {
     /// task that applies entries.
     ///
     /// # Errors
-    /// The log after the snapshot is gone, in which case nothing was replaced. After another error the next entry does not follow,
-    /// and the process ends.
+    /// The log after the snapshot is gone, in which case nothing was replaced. Any other error stops the member, as it does during the
+    /// installation of a regular snapshot. The next start removes the database that is not selected.
     pub(super) async fn replace(mut self, snapshot: PreparedSnapshot) -> io::Result<()> {
         let (covered, applied) = (snapshot.meta().last_log_id, self.state.position().last);
         if covered < self.log.purged() || covered > applied {
             return Err(io::Error::other("the log does not continue the snapshot"));
         }
+        let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        self.install_and_replay(snapshot, after(covered)..after(applied)).await.inspect_err(|error| {
+            tracing::error!(%error, "failed to replace the damaged database");
+            self.state.abandon();
+        })?;
+        self.resume();
+        Ok(())
+    }
+
+    async fn install_and_replay(&mut self, snapshot: PreparedSnapshot, indexes: Range<u64>) -> io::Result<()> {
         self.install(snapshot).await?;
-        let end = applied.map_or(0, |id| id.index + 1);
-        let mut next = covered.map_or(0, |id| id.index + 1);
+        let Range { start: mut next, end } = indexes;
         while next < end {
             for entry in self.log.limited_get_log_entries(next, end).await? {
                 next = entry.log_id.index + 1;
                 self.apply_one((entry, None))?;
             }
         }
-        self.resume();
         Ok(())
     }
 

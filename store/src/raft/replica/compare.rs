@@ -162,9 +162,10 @@ mod tests {
     use store_types::Operation;
 
     use crate::peer::{Handler, Method};
-    use crate::raft::codec;
     use crate::raft::records::SnapshotMetaRecord;
     use crate::raft::snapshot::Message;
+    use crate::raft::{Replica, codec};
+    use std::sync::Arc;
 
     async fn start(folder: &Path) -> crate::Member {
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder) };
@@ -243,12 +244,9 @@ mod tests {
         member.shut_down().await;
     }
 
-    #[tokio::test]
-    async fn a_repair_ends_the_suspension_even_if_its_call_is_cancelled() {
-        let folder = tempfile::tempdir().unwrap();
-        let member = start(folder.path()).await;
-        let store = member.local_store();
-        let (replica, state) = (store.replica(), store.replica().state());
+    /// Suspends the member and sends it a copy of its own database. Returns the request that completes the repair.
+    async fn begin_repair(replica: &Arc<Replica>) -> bytes::Bytes {
+        let state = replica.state();
         let send = |message: Message| replica.handle(0, Method::Snapshot, codec::encode(&message));
         let meta = SnapshotMetaRecord::from(&state.snapshot_meta());
         let copy = state.backend().transient("copy");
@@ -262,6 +260,31 @@ mod tests {
             let crc32 = crc32fast::hash(&data);
             send(Message::Piece { id: 1, file, offset: 0, crc32, data: data.into() }).await.unwrap();
         }
+        codec::encode(&Message::Repair { id: 1, meta })
+    }
+
+    #[tokio::test]
+    async fn a_repair_that_fails_to_select_its_database_stops_the_member() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &supervisor).await.unwrap();
+        let store = member.local_store();
+        let repair = begin_repair(store.replica()).await;
+        // A directory in place of the temporary file makes the write fail.
+        std::fs::create_dir(folder.path().join("state/CURRENT_GENERATION.tmp")).unwrap();
+        store.replica().handle(0, Method::Snapshot, repair).await.unwrap_err();
+        let stopped = tokio::time::timeout(Duration::from_secs(20), supervisor.token().cancelled()).await;
+        assert!(stopped.is_ok(), "the member continues with a database that its next start may delete");
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_repair_ends_the_suspension_even_if_its_call_is_cancelled() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        let store = member.local_store();
+        let (replica, state) = (store.replica(), store.replica().state());
+        let repair = begin_repair(replica).await;
         let damaged = state.generation().number();
         // Needs no waker: the state machine wakes this task with its result, which the call then never gets.
         let replaced = std::future::poll_fn(|_| match state.generation().number() == damaged {
@@ -271,7 +294,7 @@ mod tests {
         tokio::select! {
             biased;
             () = replaced => {}
-            reply = send(Message::Repair { id: 1, meta }) => panic!("the call was not cancelled: {reply:?}"),
+            reply = replica.handle(0, Method::Snapshot, repair) => panic!("the call was not cancelled: {reply:?}"),
         }
         let resumed = tokio::time::timeout(Duration::from_secs(20), state.wait_intact()).await;
         assert!(resumed.is_ok(), "the member stays suspended");

@@ -159,6 +159,9 @@ async fn watch_consensus(replica: Arc<Replica>, stop: CancellationToken) -> Resu
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
+            () = replica.state().wait_abandoned() => {
+                return Err(Error::new(Code::Internal, "failed to replace the damaged database"));
+            }
             changed = metrics.changed() => changed.is_err(),
         };
         if ended && !stop.is_cancelled() {
