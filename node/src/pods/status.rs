@@ -334,21 +334,21 @@ impl StatusBuilder<'_> {
         if is_done(self.spec, self.observed, self.health) {
             return if plan::has_succeeded(self.spec, self.observed, self.health) { "Succeeded" } else { "Failed" };
         }
+        // A deleted pod always ends, since its containers are not restarted, whatever its restart policy. Job controllers wait
+        // for that.
+        if self.is_deleted_and_stopped() {
+            let is_ok = |container: &Container| {
+                let newest = self.observed.newest(&container.name);
+                newest.is_some_and(|newest| newest.state == ContainerState::Exited && newest.exit_code == 0)
+            };
+            return if self.spec.containers.iter().all(is_ok) { "Succeeded" } else { "Failed" };
+        }
         let has_run = |container: &Container| {
             self.observed
                 .all(&container.name)
                 .any(|one| matches!(one.state, ContainerState::Running | ContainerState::Exited))
         };
-        let have_run = self.spec.containers.iter().all(has_run);
-        // A deleted pod always ends, since its containers are not restarted, whatever its restart policy. Job controllers wait
-        // for that.
-        if self.is_deleted_and_stopped() {
-            let is_ok = |container: &Container| {
-                self.observed.newest(&container.name).is_some_and(|newest| newest.exit_code == 0)
-            };
-            return if have_run && self.spec.containers.iter().all(is_ok) { "Succeeded" } else { "Failed" };
-        }
-        if have_run { "Running" } else { "Pending" }
+        if self.spec.containers.iter().all(has_run) { "Running" } else { "Pending" }
     }
 
     fn is_deleted_and_stopped(&self) -> bool {

@@ -293,6 +293,7 @@ fn a_deleted_pod_ends_even_if_not_all_containers_were_started() {
     assert_eq!(status(""), json!({"phase": "Failed"}), "statuses of removed containers are kept");
     assert_eq!(status("c:0:exited=0")["phase"], "Failed");
     assert_eq!(status("c:0:exited=0 d:0:exited=0")["phase"], "Succeeded");
+    assert_eq!(status("c:0:exited=0 d:0:exited=1 d:1:created")["phase"], "Failed");
 }
 
 #[test]
