@@ -150,8 +150,9 @@ fn end(
         }
     }
     let spec = observed.spec;
+    // Unlike in kube-controller-manager, pods that were removed for a suspension or a lower parallelism match no rule.
     let mut failed_pods =
-        observed.pods.iter().filter(|pod| spec.pod_failure_policy.is_some() && observed.has_failed(pod));
+        observed.tracked().filter(|pod| spec.pod_failure_policy.is_some() && observed.has_failed(pod));
     let message = failed_pods.find_map(|pod| match observed.effect(pod) {
         Effect::FailJob(message) => Some(message),
         _ => None,

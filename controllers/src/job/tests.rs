@@ -284,6 +284,15 @@ fn a_failure_policy_selects_the_effect_of_a_failed_pod() {
     assert_eq!(message(disrupted(), "p1 Failed condition=DisruptionTarget"), by_condition);
 }
 
+#[test]
+fn a_pod_that_was_removed_for_a_suspension_does_not_match_the_failure_policy() {
+    let rule = json!({"action": "FailJob", "onExitCodes": {"operator": "NotIn", "values": [42]}});
+    let spec = json!({"suspend": true, "podFailurePolicy": {"rules": [rule]}});
+    let job = job(&spec, &serde_json::from_str(STARTED).unwrap());
+    let end = run(&job, &[pod("p1 Failed exit=143 terminating counted")]).0.end;
+    assert!(end.is_none(), "{end:?}");
+}
+
 // proves: CT-06
 #[test]
 fn a_success_policy_ends_a_job_early() {
