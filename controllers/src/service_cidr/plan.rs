@@ -59,11 +59,12 @@ pub fn step(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress],
     if is_set { Step::Nothing } else { Step::SetReady(wanted) }
 }
 
-/// True if a service has an address that is in no other ServiceCIDR.
+/// True if a service has an address that is in no other ServiceCIDR. Deleted ones do not count, or two of them would release
+/// each other.
 fn is_needed(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress]) -> bool {
     let others: Vec<Network> = all
         .iter()
-        .filter(|other| other.metadata.name != range.metadata.name)
+        .filter(|other| other.metadata.name != range.metadata.name && other.metadata.deletion_timestamp.is_none())
         .flat_map(|other| networks(other))
         .collect();
     let own: Vec<Network> = networks(range).collect();
@@ -118,13 +119,16 @@ mod tests {
         .expect("a range")
     }
 
+    fn address() -> IPAddress {
+        serde_json::from_value(json!({"metadata": {"name": "10.1.0.5", "labels": {MANAGED_BY.0: MANAGED_BY.1}}}))
+            .expect("an address")
+    }
+
     // proves: CT-31
     #[test]
     fn a_range_is_kept_while_services_need_it() {
         let now: Timestamp = "2026-01-01T00:00:04Z".parse().expect("a time");
-        let address: IPAddress =
-            serde_json::from_value(json!({"metadata": {"name": "10.1.0.5", "labels": {MANAGED_BY.0: MANAGED_BY.1}}}))
-                .expect("an address");
+        let address = address();
         let next = |range: &ServiceCIDR, other: &ServiceCIDR, addresses: &[&IPAddress]| {
             step(range, &[range, other], addresses, now)
         };
@@ -137,5 +141,12 @@ mod tests {
         let later = now + SignedDuration::from_secs(6);
         assert_eq!(step(&deleted, &[&deleted], &[], later), Step::RemoveFinalizer);
         assert_eq!(next(&range("a", "10.1.0.0/16", true, &["other"]), &apart, &[]), Step::Nothing);
+    }
+
+    #[test]
+    fn two_deleted_ranges_do_not_release_each_other() {
+        let [a, b] = ["a", "b"].map(|name| range(name, "10.1.0.0/16", true, &[FINALIZER]));
+        let later = "2026-01-01T01:00:00Z".parse().expect("a time");
+        assert_eq!(step(&a, &[&a, &b], &[&address()], later), Step::SetReady(TERMINATING));
     }
 }
