@@ -13,7 +13,7 @@ use api_client::worker::{self, Next};
 use api_client::{Key, Queue, lists};
 use jiff::Timestamp;
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ListMeta, Time};
 use kube::api::{DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, Status};
 use kube::{Api, Client, Error};
@@ -83,7 +83,7 @@ impl Migration {
         let mut page = ListParams::default().limit(PAGE_OBJECTS);
         let mut too_large = None;
         loop {
-            let (objects, list) = lists::versions(&self.api(kind, None), &page).await?;
+            let (objects, list) = read_page(&self.api(kind, None), &page).await?;
             let status = self.object.status.get_or_insert_default();
             status.resource_version = status.resource_version.take().or(list.resource_version);
             // This fails if the migration was deleted, or has ended without the informer showing it yet.
@@ -146,6 +146,22 @@ impl Migration {
     }
 }
 
+/// Reads a page of a list, at the current revision if that of the earlier pages was compacted. Objects that have changed since then
+/// are migrated already, and a long migration that began again would never end.
+async fn read_page(
+    api: &Api<DynamicObject>,
+    page: &ListParams,
+) -> Result<(Vec<(Key, Option<String>)>, ListMeta), Error> {
+    match lists::versions(api, page).await {
+        Err(Error::Api(status)) if status.code == 410 => {
+            let token = status.metadata.as_ref().and_then(|metadata| metadata.continue_.clone());
+            let token = token.ok_or(Error::Api(status))?;
+            lists::versions(api, &page.clone().continue_token(&token)).await
+        }
+        outcome => outcome,
+    }
+}
+
 fn has_condition(migration: &StorageVersionMigration, type_: &str) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
@@ -157,10 +173,13 @@ mod tests {
     use crate::testing::{client_with, typed};
     use api_client::testing::Server;
     use k8s_openapi::api::core::v1::Secret;
+    use kube::client::Body;
+    use tower::ServiceExt;
+
+    const MIGRATION: &str = "/apis/storagemigration.k8s.io/v1/storageversionmigrations/m";
 
     #[tokio::test]
     async fn an_object_that_is_too_large_does_not_stop_the_migration_of_others() {
-        const MIGRATION: &str = "/apis/storagemigration.k8s.io/v1/storageversionmigrations/m";
         let server = Server::with([(MIGRATION, json!({"metadata": {"name": "m"}}))]);
         for name in ["large", "small"] {
             server.put(&format!("/api/v1/secrets/{name}"), json!({"metadata": {"namespace": "a", "name": name}}));
@@ -171,5 +190,31 @@ mod tests {
         let error = migration.migrate(&ApiResource::erase::<Secret>(&())).await.unwrap_err();
         assert_eq!(server.writes().last().unwrap(), "PATCH /api/v1/namespaces/a/secrets/small");
         assert!(error.to_string().contains("a/large"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_migration_continues_after_its_list_has_expired() {
+        let server = Server::with([(MIGRATION, json!({"metadata": {"name": "m"}}))]);
+        let page = |name, token| json!({"metadata": {"continue": token}, "items": [{"metadata": {"namespace": "a", "name": name}}]});
+        let service = server.service();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let service = service.clone();
+            async move {
+                let (code, body) = match request.uri().query().unwrap_or_default() {
+                    _ if request.uri().path() != "/api/v1/secrets" => return service.oneshot(request).await,
+                    query if query.contains("continue=old") => {
+                        (410, json!({"code": 410, "metadata": {"continue": "new"}}))
+                    }
+                    query if query.contains("continue=new") => (200, page("second", "")),
+                    _ => (200, page("first", "old")),
+                };
+                Ok(http::Response::builder().status(code).body(Body::from(serde_json::to_vec(&body)?))?)
+            }
+        });
+        let mut migration =
+            Migration { client: Client::new(service, "a"), object: typed(server.get(MIGRATION).unwrap()) };
+        migration.migrate(&ApiResource::erase::<Secret>(&())).await.unwrap();
+        let patches = Vec::from_iter(server.writes().into_iter().filter(|write| write.starts_with("PATCH")));
+        assert_eq!(patches, ["first", "second"].map(|name| format!("PATCH /api/v1/namespaces/a/secrets/{name}")));
     }
 }
