@@ -12,7 +12,7 @@ use api_storage::Stored;
 use std::sync::Arc;
 use tokio::task::coop::consume_budget;
 
-/// A list yields to other tasks after objects of this length, or less with expensive columns.
+/// Length of the objects between two yields, or less with expensive columns. The first yield of a request comes earlier.
 const YIELD_BYTES: usize = 256 * 1024;
 
 pub(super) struct Pace {
@@ -29,7 +29,7 @@ impl Pace {
         let yield_bytes = row_budget_bytes(kind, YIELD_BYTES);
         Self {
             yield_bytes,
-            // Several short objects cost as much as a large one, and seats do not limit requests that never wait.
+            // The first turn comes early, because several short objects cost as much as a large one. See `Registry::wait_for_turn`.
             left_bytes: if call.is_some() { yield_bytes.min(BRIEF_OBJECT_BYTES_MAX) } else { yield_bytes },
             output: WorkingBytes::new(call.and_then(|call| call.cx.connection.as_deref()), 0),
             turns: call.map(|call| (Arc::clone(&call.handlers.registry), Arc::clone(&call.cx.user))),

@@ -150,7 +150,8 @@ fn end(
         }
     }
     let spec = observed.spec;
-    // Unlike in kube-controller-manager, pods that were removed for a suspension or a lower parallelism match no rule.
+    // Only pods that still have the finalizer can match a rule. Those that are deleted for a suspension or a lower parallelism lose
+    // it first, so they cannot fail the Job, unlike in kube-controller-manager.
     let mut failed_pods =
         observed.tracked().filter(|pod| spec.pod_failure_policy.is_some() && observed.has_failed(pod));
     let message = failed_pods.find_map(|pod| match observed.effect(pod) {

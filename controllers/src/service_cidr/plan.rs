@@ -59,8 +59,8 @@ pub fn step(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress],
     if is_set { Step::Nothing } else { Step::SetReady(wanted) }
 }
 
-/// True if a service has an address that is in no other ServiceCIDR. Deleted ones do not count, or two of them would release
-/// each other.
+/// True if a service has an address in this ServiceCIDR and in no other. Those that are being deleted do not count: two that overlap
+/// would otherwise both lose their finalizers.
 fn is_needed(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress]) -> bool {
     let others: Vec<Network> = all
         .iter()
