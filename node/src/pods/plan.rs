@@ -105,8 +105,9 @@ pub struct Health {
     pub failed: std::collections::BTreeMap<String, Failed>,
     /// Containers whose startup probe has not succeeded yet.
     pub starting: BTreeSet<String>,
-    /// Containers that the agent has just stopped in order to replace them. Their back-off is computed from the end of
-    /// the run before, as by the kubelet: a container that was healthy for a while is restarted at once.
+    /// Containers that the agent has stopped and not yet replaced. Under `OnFailure` they run again even after exit code 0. Their
+    /// back-off is computed from the end of the run before, as by the kubelet: a container that was healthy for a while is
+    /// restarted at once.
     pub replaced: BTreeSet<String>,
     /// Set if admission rejected the pod.
     pub rejection: Option<Rejection>,
@@ -144,9 +145,7 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
     plan.recheck_seconds = deadline_seconds(pod, now);
     let has_finished = is_done(spec, observed, health);
     if !has_finished {
-        let to_replace =
-            spec.containers.iter().filter(|container| awaits_replacement(spec, container, observed, health));
-        plan.to_replace = to_replace.map(|container| container.name.clone()).collect();
+        plan.to_replace = unreplaced(pod, observed, health);
     }
     if observed.sandbox().is_none() && !has_finished {
         for container in observed.running() {
@@ -375,12 +374,16 @@ fn is_container_done(spec: &PodSpec, container: &Container, observed: &Observed,
     exit_code.is_some_and(|code| !is_restarted(container, policy(spec, container), code, health))
 }
 
-/// True if an app container has ended, and runs again only because the agent has stopped it.
-fn awaits_replacement(spec: &PodSpec, container: &Container, observed: &Observed, health: &Health) -> bool {
-    let ended = observed.newest(&container.name).filter(|newest| newest.state == ContainerState::Exited);
-    health.replaced.contains(&container.name)
-        && ended.is_some_and(|ended| !is_restarted_by_spec(spec, container, ended.exit_code))
-        && !is_container_done(spec, container, observed, health)
+/// The app containers that have ended and are not done, but only because the agent has stopped them.
+pub(super) fn unreplaced(pod: &Pod, observed: &Observed, health: &Health) -> BTreeSet<String> {
+    let Some(spec) = &pod.spec else { return BTreeSet::new() };
+    let is_unreplaced = |container: &&Container| {
+        let ended = || observed.newest(&container.name).filter(|newest| newest.state == ContainerState::Exited);
+        health.replaced.contains(&container.name)
+            && ended().is_some_and(|ended| !is_restarted_by_spec(spec, container, ended.exit_code))
+            && !is_container_done(spec, container, observed, health)
+    };
+    spec.containers.iter().filter(is_unreplaced).map(|container| container.name.clone()).collect()
 }
 
 /// True if a rule or the policy restarts a container that has ended. A container that the agent has stopped, for example after a failed

@@ -340,6 +340,7 @@ impl StatusBuilder<'_> {
             let is_ok = |container: &Container| {
                 let newest = self.observed.newest(&container.name);
                 newest.is_some_and(|newest| newest.state == ContainerState::Exited && newest.exit_code == 0)
+                    && !self.health.replaced.contains(&container.name)
             };
             return if self.spec.containers.iter().all(is_ok) { "Succeeded" } else { "Failed" };
         }

@@ -285,9 +285,10 @@ impl Worker {
         let is_running = |name: &str| observed.newest(name).is_some_and(|one| one.state == ContainerState::Running);
         let started = plan.started_names();
         // Until its replacement exists, the status must not take the end of a container for the end of the pod.
+        let unreplaced = plan::unreplaced(pod, &observed, &self.health);
         self.health
             .replaced
-            .retain(|name| is_running(name) || started.contains(name.as_str()) || plan.to_replace.contains(name));
+            .retain(|name| is_running(name) || started.contains(name.as_str()) || unreplaced.contains(name));
         // The reason why a container could not start is reported as long as its start is attempted. During a back-off,
         // the status has its own reason.
         self.context.waiting.retain(|name, _| started.contains(name.as_str()));

@@ -101,13 +101,18 @@ fn job_that_exits_cleanly() -> (Value, FaultyRuntime) {
 async fn a_job_does_not_succeed_during_the_back_off_after_failed_probes() {
     let (mut pod, runtime) = job_that_exits_cleanly();
     pod["spec"]["containers"][0]["livenessProbe"] = json!({"exec": {"command": ["false"]}, "failureThreshold": 1});
-    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
     let _node = start_real_node(&api, &runtime).await;
     let is_backing_off =
         |status: &Value| status["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
     until(|| api.writes().iter().any(|write| is_backing_off(&write.body["status"]))).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+    delete(&mut pod);
+    api.change("pods", pod);
+    let end = final_status(&api).await;
+    assert_eq!(end["phase"], "Failed");
+    assert_eq!(end["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,4 +129,25 @@ async fn a_job_with_a_sidecar_runs_again_after_the_loss_of_its_sandbox() {
         assert_ne!(status["phase"], "Succeeded");
         assert!(status["containerStatuses"][0]["state"]["terminated"].is_null(), "this state would be final");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_fails_if_an_init_container_fails_in_its_new_sandbox() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    pod["spec"]["initContainers"] = json!([{"name": "i", "image": "web", "restartPolicy": "Never"}]);
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inner.kill_sandbox_process(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| runtime.was_called("start_container")).await;
+    let containers = runtime.inner.list_containers(None).await.unwrap();
+    runtime.inner.crash(&containers.iter().find(|one| one.name == "i").unwrap().id, 1);
+    assert_eq!(final_status(&api).await["phase"], "Failed");
+}
+
+/// Waits for the first status with a final phase.
+async fn final_status(api: &FakeApi) -> Value {
+    let is_final = |status: &&Value| status["phase"] == "Succeeded" || status["phase"] == "Failed";
+    let found = api.until(|write| Some(&write.body["status"]).filter(is_final).cloned());
+    tokio::time::timeout(Duration::from_secs(600), found).await.expect("the pod ends")
 }
