@@ -11,6 +11,7 @@ use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
 use node_cri::Runtime;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ impl Folders {
 }
 
 impl ContainerSetup {
-    /// Measures a pod with all its containers, including previous ones. Also returns the time spent on its files.
+    /// Measures a pod with all its containers, including previous ones. Also returns the time spent on its files and layers.
     ///
     /// The status is only a fallback, because a pod can keep its containers out of it, for example with a long `postStart` hook.
     pub(crate) async fn measure_pod(&self, pod: &Pod, runtime: &Arc<dyn Runtime>) -> (Usage, Duration) {
@@ -68,7 +69,7 @@ impl ContainerSetup {
         self.measure(Folders::of(self, pod, of_runtime), ids, Arc::clone(runtime)).await
     }
 
-    /// Measures a pod with its running containers. Also returns the time spent on its files.
+    /// Measures a pod with its running containers. Also returns the time spent on its files and layers.
     pub(crate) async fn measure_running(
         &self,
         pod: &Pod,
@@ -81,7 +82,7 @@ impl ContainerSetup {
         self.measure(Folders::of(self, pod, of_runtime), containers, Arc::clone(runtime)).await
     }
 
-    /// Measures a pod and returns its usage with the time spent on its files. Parts that cannot be measured, such as
+    /// Measures a pod and returns its usage with the time spent on its files and layers. Parts that cannot be measured, such as
     /// a container that has just been removed, count as 0. `containers` are names and IDs, oldest first.
     async fn measure(
         &self,
@@ -89,15 +90,7 @@ impl ContainerSetup {
         containers: Vec<(String, String)>,
         runtime: Arc<dyn Runtime>,
     ) -> (Usage, Duration) {
-        // The runtime reports cached values. Waiting for them loads no disk, so it takes no slot and does not count as time spent.
-        let layers_deadline = Instant::now() + LAYERS_MAX;
-        let mut usage = Usage::default();
-        for (name, id) in containers {
-            let reported = tokio::time::timeout_at(layers_deadline, runtime.writable_layer(&id)).await;
-            let layer = reported.ok().and_then(Result::ok).unwrap_or_default();
-            usage.previous_layers += usage.containers.insert(name, layer.bytes).unwrap_or(0);
-            usage.inodes += layer.inodes;
-        }
+        let (mut usage, spent_on_layers) = self.measure_layers(containers, runtime.as_ref()).await;
         let Ok(slot) = Arc::clone(&self.measuring).acquire_owned().await else { return Default::default() };
         let began = Instant::now();
         // Ends the thread when this future is dropped.
@@ -121,7 +114,36 @@ impl ContainerSetup {
             }
             usage
         });
-        (measured.await.unwrap_or_default(), began.elapsed())
+        (measured.await.unwrap_or_default(), spent_on_layers + began.elapsed())
+    }
+
+    /// Asks the runtime for the usage of writable layers. Also returns the duration of the successful calls, in which CRI-O reads the
+    /// files. A shim that hangs does no work, so its time does not count, and the slot is released after a while.
+    async fn measure_layers(&self, containers: Vec<(String, String)>, runtime: &dyn Runtime) -> (Usage, Duration) {
+        let slot = self.measuring.acquire().await;
+        let release_slot = async {
+            tokio::time::sleep(MEASUREMENT_MAX).await;
+            drop(slot);
+            std::future::pending::<Infallible>().await
+        };
+        let (mut usage, mut spent) = (Usage::default(), Duration::ZERO);
+        let calls = async {
+            let deadline = Instant::now() + LAYERS_MAX;
+            for (name, id) in containers {
+                let began = Instant::now();
+                let reported = tokio::time::timeout_at(deadline, runtime.writable_layer(&id)).await;
+                let layer =
+                    reported.ok().and_then(Result::ok).inspect(|_| spent += began.elapsed()).unwrap_or_default();
+                usage.previous_layers += usage.containers.insert(name, layer.bytes).unwrap_or(0);
+                usage.inodes += layer.inodes;
+            }
+        };
+        tokio::select! {
+            () = calls => {}
+            never = release_slot => match never {},
+        }
+        // A long call can also be that of a shim that responds late.
+        (usage, spent.min(MEASUREMENT_MAX))
     }
 }
 
@@ -133,6 +155,11 @@ mod tests {
     use crate::testing::runtime::{Fault, FaultyRuntime};
     use serde_json::json;
     use std::fs;
+
+    fn pod_with_container() -> Pod {
+        let status = json!({"containerStatuses": [{"name": "c", "containerID": "fake://c"}]});
+        serde_json::from_value(json!({"spec": {"containers": [{"name": "c"}]}, "status": status})).unwrap()
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_measurement_counts_the_bytes_and_inodes_of_a_pod() {
@@ -181,9 +208,7 @@ mod tests {
         let runtime = FaultyRuntime::new();
         runtime.inject("writable_layer", Fault::Hangs);
         let (runtime, began): (Arc<dyn Runtime>, _) = (Arc::new(runtime), Instant::now());
-        let hanging = json!({"spec": {"containers": [{"name": "c"}]},
-            "status": {"containerStatuses": [{"name": "c", "containerID": "fake://c"}]}});
-        let mut pods: Vec<Pod> = vec![serde_json::from_value(hanging).unwrap(); MEASURED_PODS_MAX];
+        let mut pods = vec![pod_with_container(); MEASURED_PODS_MAX];
         pods.push(Pod::default());
         let ended_after = async |pod| {
             setup.measure_pod(pod, &runtime).await;
@@ -191,6 +216,17 @@ mod tests {
         };
         let times = futures::future::join_all(pods.iter().map(ended_after)).await;
         assert!(times[0] >= LAYERS_MAX && times[MEASURED_PODS_MAX] < LAYERS_MAX, "{times:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_in_which_the_runtime_measures_a_layer_counts_up_to_a_limit() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let runtime = FaultyRuntime::new();
+        runtime.inject("writable_layer", Fault::Takes(Duration::from_secs(30)));
+        let (_, spent) = setup.measure_pod(&pod_with_container(), &(Arc::new(runtime) as Arc<dyn Runtime>)).await;
+        assert_eq!(spent, MEASUREMENT_MAX);
     }
 
     #[tokio::test(start_paused = true)]
