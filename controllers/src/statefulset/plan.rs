@@ -68,11 +68,13 @@ impl<'a> Observed<'a> {
     }
 
     /// Number of positions whose new pods get the current revision. Without `rollingUpdate`, kube-controller-manager takes the
-    /// progress of the update from the status.
+    /// progress of the update from the status. That is wrong for a parallel set, which can replace its pods in any order.
     fn outdated_positions(&self) -> i32 {
         match &self.set.spec.update_strategy {
             Some(strategy)
-                if strategy.type_.as_deref() == Some("RollingUpdate") && strategy.rolling_update.is_none() =>
+                if strategy.type_.as_deref() == Some("RollingUpdate")
+                    && strategy.rolling_update.is_none()
+                    && !self.is_parallel() =>
             {
                 self.set.status.as_ref().and_then(|status| status.current_replicas).unwrap_or(0)
             }
@@ -156,7 +158,8 @@ fn keep(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, steps: &mut Ve
 }
 
 /// Deletes outdated pods, the highest ordinal first, so that at most `maxUnavailable` pods are unavailable. Outdated pods that
-/// are unavailable anyway do not count, so that a template without a working pod can be corrected.
+/// are not ready are deleted first and without a limit, so that a template without a working pod can be corrected. Only a
+/// parallel set gets here with such pods.
 fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut Plan) {
     let Some(strategy) = &observed.set.spec.update_strategy else { return };
     if strategy.type_.as_deref() == Some("OnDelete") {
@@ -167,7 +170,7 @@ fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut 
     let share = strategy.rolling_update.as_ref().and_then(|rolling| rolling.max_unavailable.as_ref());
     let max_unavailable = share.map_or(1, |share| share_of(share, replicas, false)).max(1);
     let is_ending = |pod: &Pod| is_terminating(&pod.metadata) || is_finished(pod);
-    let is_counted = |pod: &&&Arc<Pod>| is_ending(pod) || (observed.is_updated(pod) && !observed.is_available(pod));
+    let is_counted = |pod: &&&Arc<Pod>| is_ending(pod) || !observed.is_available(pod);
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let missing = replicas.saturating_sub(count(pods.len()));
     let unavailable = missing.saturating_add(count(pods.values().filter(is_counted).count()));
@@ -175,7 +178,8 @@ fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut 
     let first = range.start.saturating_add(observed.partition());
     let candidates = pods.range(first..).rev().map(|(_, pod)| *pod);
     let outdated = candidates.filter(|pod| !observed.is_updated(pod) && !is_ending(pod));
-    for pod in outdated.take(capacity.min(BURST_PODS_MAX)) {
+    let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| is_ready(pod));
+    for pod in broken.into_iter().chain(working.into_iter().take(capacity)).take(BURST_PODS_MAX) {
         plan.phases[3].push(Step::Delete(Arc::clone(pod)));
         plan.outdated += i32::from(revision(pod) == Some(observed.current));
     }

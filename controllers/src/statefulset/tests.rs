@@ -145,12 +145,33 @@ fn an_update_replaces_outdated_pods_from_the_highest_ordinal_on() {
 
 // proves: CT-04
 #[test]
-fn outdated_pods_that_are_unavailable_anyway_do_not_stop_an_update() {
+fn a_parallel_update_replaces_unavailable_pods_first_and_counts_them() {
     let parallel = || json!({"podManagementPolicy": "Parallel"});
-    check(parallel(), &["0 old", "1 old", "2 old"], "-2");
-    check(parallel(), &["0 old", "1 old", "2 old terminating"], "");
-    check(parallel(), &["0 old", "1 old", "2 new"], "");
+    check(parallel(), &["0 old", "1 old ready", "2 old ready"], "-0");
+    check(parallel(), &["0 old", "1 old", "2 old"], "-2 -1 -0");
+    check(parallel(), &["0 old", "1 old", "2 old terminating"], "-1 -0");
+    check(parallel(), &["0 old", "1 old", "2 new"], "-1 -0");
+    let rolling =
+        |update: Value| json!({"podManagementPolicy": "Parallel", "updateStrategy": {"rollingUpdate": update}});
+    check(rolling(json!({"maxUnavailable": 2})), &["0 old", "1 old ready", "2 old ready"], "-0 -2");
+    check(rolling(json!({"partition": 1})), &["0 old", "1 old ready", "2 old ready"], "");
     check(json!({}), &["0 old", "1 old", "2 old"], "");
+}
+
+#[test]
+fn a_parallel_update_waits_for_ready_pods_to_become_available() {
+    let young = json!({"podManagementPolicy": "Parallel", "minReadySeconds": 100_000});
+    check(young, &["0 old ready", "1 old ready", "2 old ready"], "");
+}
+
+/// An outdated pod would be deleted again at once, because it is not ready yet.
+#[test]
+fn a_parallel_set_without_a_partition_creates_only_updated_pods() {
+    let mut set = set(json!({"podManagementPolicy": "Parallel", "updateStrategy": {"type": "RollingUpdate"}}));
+    set.status.get_or_insert_default().current_replicas = Some(2);
+    let pods = ["1 old ready", "2 old ready"].map(pod);
+    let observed = observed(&set, &pods);
+    assert_eq!(show(&observed, &plan::plan(&observed).phases[0], false), ["+0@2"]);
 }
 
 #[test]
