@@ -42,6 +42,11 @@ struct Fields {
 }
 
 impl Schedule {
+    /// True for `@every`, whose times depend on the time from which they are counted.
+    pub fn is_interval(&self) -> bool {
+        matches!(self.times, Times::Every(_))
+    }
+
     /// The first time after `after`. `local` is the zone of schedules that have none.
     pub fn next(&self, after: Timestamp, local: &TimeZone) -> Option<Timestamp> {
         let start = Timestamp::from_second(after.as_second()).ok()?;

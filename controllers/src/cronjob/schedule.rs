@@ -39,7 +39,7 @@ pub(super) fn parse(observed: &Observed<'_>) -> Result<Schedule, String> {
     }
 }
 
-/// Finds the time for which a Job is due; times before the starting deadline are left out.
+/// Finds the time for which a Job is due; times before the starting deadline are left out, except for `@every`.
 ///
 /// # Errors
 /// The schedule has no times.
@@ -65,7 +65,9 @@ fn recent(observed: &Observed<'_>, schedule: &Schedule, has_deadline: bool) -> R
     let (status, now) = (observed.cron_job.status.as_ref(), observed.now);
     let last = status.and_then(|status| status.last_schedule_time.as_ref());
     let mut since = last.map_or_else(|| created(&observed.cron_job.metadata), |time| time.0);
-    if let Some(seconds) = observed.spec().starting_deadline_seconds.filter(|_| has_deadline) {
+    // Unlike in kube-controller-manager, an interval is not counted from the deadline: a longer one would never start a Job.
+    if let Some(seconds) = observed.spec().starting_deadline_seconds.filter(|_| has_deadline && !schedule.is_interval())
+    {
         let deadline = now.checked_sub(SignedDuration::from_secs(seconds));
         since = since.max(deadline.unwrap_or(Timestamp::MIN));
     }

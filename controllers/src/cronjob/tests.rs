@@ -263,3 +263,11 @@ async fn a_run_that_the_status_cannot_record_is_not_repeated() {
     }
     assert_eq!(server.writes().iter().filter(|write| write.starts_with("POST")).count(), 1);
 }
+
+#[test]
+fn an_interval_that_is_longer_than_the_starting_deadline_starts_jobs() {
+    let spec = || json!({"schedule": "@every 1h", "startingDeadlineSeconds": 300});
+    check(spec(), &[], &[], "11:01", "start 11:00; wait 59m");
+    check(spec(), &[], &[], "11:06", "MissSchedule; wait 54m");
+    check(spec(), &[], &[], "12:01", "start 12:00; wait 59m");
+}
