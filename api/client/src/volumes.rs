@@ -244,7 +244,9 @@ pub fn best_match<'a>(
             && fits(volume)
     };
     let free = volumes.iter().filter(|_| !reserved_only).filter(is_usable).filter(is_free);
-    free.min_by_key(|volume| (access_modes(volume).len(), capacity(volume), volume.metadata.name.clone()))
+    // kube-controller-manager prefers volumes with fewer access modes. kube-scheduler, which has a node, compares only sizes.
+    let modes = |volume| if node.is_some() { 0 } else { access_modes(volume).len() };
+    free.min_by_key(|&volume| (modes(volume), capacity(volume), volume.metadata.name.clone()))
 }
 
 /// Size of a volume; 0 if it is invalid.

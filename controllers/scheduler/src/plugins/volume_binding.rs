@@ -23,7 +23,7 @@ use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,8 +57,15 @@ impl Default for Args {
 pub struct Shared {
     client: Client,
     listers: Arc<Listers>,
-    /// Bindings of the pods that are being bound, by uid. Their volumes are not given to other pods.
-    choices: Mutex<HashMap<String, Vec<Choice>>>,
+    /// By uid of the pods that are being bound.
+    reservations: Mutex<HashMap<String, Reservation>>,
+}
+
+/// The bindings of a pod's claims, which the informers may not show yet. Other pods do not get its volumes, and those that share a
+/// claim follow it.
+struct Reservation {
+    node: String,
+    choices: Vec<Choice>,
 }
 
 impl VolumeBinding {
@@ -95,11 +102,12 @@ impl Objects for Known<'_> {
     }
 
     fn volumes(&self) -> Vec<Arc<PersistentVolume>> {
-        let choices = self.shared.choices.lock();
-        let promised = choices.values().flatten().filter_map(|choice| match choice {
-            Choice::Volume(claim, volume) => Some((volume.metadata.name.as_deref()?, claim)),
-            Choice::Provision(_) => None,
-        });
+        let reservations = self.shared.reservations.lock();
+        let promised =
+            reservations.values().flat_map(|reservation| &reservation.choices).filter_map(|choice| match choice {
+                Choice::Volume(claim, volume) => Some((volume.metadata.name.as_deref()?, claim)),
+                Choice::Provision(_) => None,
+            });
         let promised: HashMap<_, _> = promised.collect();
         let mut volumes = self.shared.listers.volumes.index().list();
         // Another claim may have got a volume since the promise. Hiding that would let the next pod overwrite its binding.
@@ -109,6 +117,21 @@ impl Objects for Known<'_> {
             }
         }
         volumes
+    }
+
+    fn reserved_nodes(&self, claims: &HashSet<&str>) -> HashMap<String, String> {
+        let mut nodes = HashMap::new();
+        for Reservation { node, choices } in self.shared.reservations.lock().values() {
+            for choice in choices {
+                if let Choice::Provision(claim) = choice
+                    && claim.metadata.namespace.as_deref() == Some(self.namespace)
+                    && let Some(name) = claim.metadata.name.as_ref().filter(|name| claims.contains(name.as_str()))
+                {
+                    nodes.insert(name.clone(), node.clone());
+                }
+            }
+        }
+        nodes
     }
 }
 
@@ -154,32 +177,36 @@ impl Plugin for VolumeBinding {
         (sum + count / 2) / count.max(1)
     }
 
-    fn reserve(&self, pod: &PodInfo, node: &str) -> Result<(), Rejection> {
+    fn reserve(&self, pod: &PodInfo, name: &str) -> Result<(), Rejection> {
         if claims_of_pod(&pod.pod).next().is_none() {
             return Ok(());
         }
         let claims = self.read(pod).map_err(Rejection::unresolvable)?;
-        let node = self.shared.listers.nodes.index().get(&Key::new("", node));
+        let node = self.shared.listers.nodes.index().get(&Key::new("", name));
         let node = node.ok_or_else(|| Rejection::unresolvable("the selected node no longer exists"))?;
         let mut choices = claims.choose(&node).map_err(|reasons| Rejection::unresolvable(reasons.join(", ")))?;
         choices.iter_mut().for_each(Choice::trim_claim);
         if !choices.is_empty() {
-            self.shared.choices.lock().insert(pod.uid().to_owned(), choices);
+            self.shared
+                .reservations
+                .lock()
+                .insert(pod.uid().to_owned(), Reservation { node: name.to_owned(), choices });
         }
         Ok(())
     }
 
     fn unreserve(&self, pod: &PodInfo, _: &str) {
-        self.shared.choices.lock().remove(pod.uid());
+        self.shared.reservations.lock().remove(pod.uid());
     }
 
     fn post_bind(&self, pod: &PodInfo, _: &str) {
-        self.shared.choices.lock().remove(pod.uid());
+        self.shared.reservations.lock().remove(pod.uid());
     }
 
     /// kube-scheduler binds claims in `PreBind`. Here the pod waits for a permission, which does not delay other pods.
     fn permit(&self, pod: &PodInfo, node: &str) -> Result<Permit, Rejection> {
-        let Some(choices) = self.shared.choices.lock().get(pod.uid()).cloned() else { return Ok(Permit::Allow) };
+        let choices = self.shared.reservations.lock().get(pod.uid()).map(|reservation| reservation.choices.clone());
+        let Some(choices) = choices else { return Ok(Permit::Allow) };
         let (shared, pod, node) = (Arc::clone(&self.shared), Arc::clone(&pod.pod), node.to_owned());
         let timeout = Duration::from_secs(self.args.bind_timeout_seconds.into());
         Ok(Permit::Wait(Box::pin(async move {
@@ -201,7 +228,7 @@ impl Plugin for VolumeBinding {
 impl Shared {
     /// `client` has the identity of the scheduler.
     pub fn new(client: Client, listers: Arc<Listers>) -> Self {
-        Self { client, listers, choices: Mutex::default() }
+        Self { client, listers, reservations: Mutex::default() }
     }
 
     /// Requests the bindings and waits until they are complete. The error is a message.

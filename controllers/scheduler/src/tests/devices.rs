@@ -111,6 +111,15 @@ fn a_search_with_too_many_combinations_ends() {
     assert!(message.contains("1 cannot allocate all claims, 1 timed out trying to allocate devices"), "{message}");
 }
 
+/// Otherwise ten such nodes use up the budget of the cycle, and hide the nodes after them.
+#[test]
+fn a_request_without_candidates_ends_the_search_at_once() {
+    let absent = request("s", select("device.attributes['d.io'].bus == 2"));
+    let claim = json!({"requests": [request("r", json!({"count": 4})), absent]});
+    let message = bench([devices(&[1; 64]), devices(&[])], &claim).schedule(POD);
+    assert!(message.contains("2 cannot allocate all claims"), "{message}");
+}
+
 /// The result for a pod with one request that has these selectors.
 fn schedule_with(expressions: &[String]) -> String {
     let selectors: Vec<Value> = expressions.iter().map(|one| json!({"cel": {"expression": one}})).collect();

@@ -110,6 +110,49 @@ fn pods_that_share_a_claim_follow_the_volume_that_the_first_one_chose() {
 }
 
 #[test]
+fn pods_that_share_a_claim_follow_the_node_on_which_it_will_be_provisioned() {
+    let mut bench = with_local_volumes();
+    for name in ["a", "b"] {
+        bench.listers.volumes.delete(&Key::new("", name));
+    }
+    put_shared_claim(&bench, &json!({}), "");
+    let (first, second) = (pod(&format!("p {}", using("shared"))), format!("q {}", using("shared")));
+    bench.profiles[0].reserve(&first, "a").unwrap();
+    assert_eq!(bench.feasible(&second), "a");
+    bench.profiles[0].unreserve(&first, "a");
+    assert_eq!(bench.feasible(&second), "a b");
+
+    let spec = json!({"storageClassName": "c", "accessModes": ["ReadWriteMany"]});
+    bench.listers.claims.apply(object(json!({"metadata": {"name": "shared", "namespace": "a"}, "spec": spec})));
+    bench.profiles[0].reserve(&first, "a").unwrap();
+    assert_eq!(bench.feasible(&second), "a b", "the members of a gang may need several nodes");
+}
+
+#[test]
+fn a_small_claim_leaves_the_large_volume_to_a_large_claim_whatever_their_access_modes() {
+    let mut bench = Bench::new(&["a"], &[]);
+    bench
+        .listers
+        .classes
+        .apply(object(json!({"metadata": {"name": "c"}, "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer"})));
+    let mut volumes = Vec::new();
+    for (name, size, modes) in
+        [("small", "1", &["ReadWriteOnce", "ReadOnlyMany"][..]), ("large", "9", &["ReadWriteOnce"])]
+    {
+        let spec = json!({"storageClassName": "c", "capacity": {"storage": size}, "accessModes": modes});
+        bench
+            .listers
+            .volumes
+            .apply(object(json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}})));
+        let spec = json!({"storageClassName": "c", "resources": {"requests": {"storage": size}}, "accessModes": ["ReadWriteOnce"]});
+        bench.listers.claims.apply(object(json!({"metadata": {"name": name, "namespace": "a"}, "spec": spec})));
+        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    }
+    assert_eq!(bench.feasible(&format!("p spec={}", json!({"volumes": volumes}))), "a");
+}
+
+#[test]
 fn an_empty_term_of_allowed_topologies_selects_no_node() {
     let mut bench = Bench::new(&["a label=host:a", "b label=host:b"], &[]);
     let terms = json!([{}, {"matchLabelExpressions": [{"key": "host", "values": ["b"]}]}]);

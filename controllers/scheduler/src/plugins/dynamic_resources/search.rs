@@ -56,8 +56,16 @@ pub(super) struct Solution {
 
 pub(super) fn solve(state: &State, inventory: &Inventory, node: &str, goal: Goal) -> Result<Solution, Rejection> {
     let counters = HashMap::new();
-    let mut search =
-        Search { state, inventory, counters, candidates: HashMap::new(), chosen: Vec::new(), rank: 0, steps: 0 };
+    let mut search = Search {
+        state,
+        inventory,
+        counters,
+        candidates: HashMap::new(),
+        chosen: Vec::new(),
+        rank: 0,
+        steps: 0,
+        is_impossible: false,
+    };
     if !search.satisfy(0)? {
         let reason = if inventory.has_invalid_pool {
             "invalid resource pools were encountered"
@@ -87,12 +95,15 @@ struct Search<'a> {
     chosen: Vec<(&'a Request, &'a Offer<'a>)>,
     rank: i64,
     steps: usize,
+    /// True if a request has too few candidates. They do not depend on earlier choices, so backtracking cannot help.
+    is_impossible: bool,
 }
 
 impl<'a> Search<'a> {
     /// Chooses devices for the requests from this position on. After false, the choices are as before.
     fn satisfy(&mut self, position: usize) -> Result<bool, Rejection> {
         let Some(alternatives) = self.state.requests.get(position) else { return Ok(true) };
+        let mut has_enough = false;
         for (rank, request) in alternatives.iter().enumerate() {
             let candidates = match self.candidates.get(&(position, rank)) {
                 Some(known) => Rc::clone(known),
@@ -100,6 +111,7 @@ impl<'a> Search<'a> {
             };
             self.candidates.insert((position, rank), Rc::clone(&candidates));
             let count = request.count.unwrap_or(candidates.len().max(1));
+            has_enough |= count <= candidates.len();
             let count_max =
                 (CLAIM_DEVICES_MAX - self.of_claim(request.claim).count()).min(POD_DEVICES_MAX - self.chosen.len());
             if count.saturating_add(request.later_count) <= count_max
@@ -109,6 +121,7 @@ impl<'a> Search<'a> {
                 return Ok(true);
             }
         }
+        self.is_impossible |= !has_enough;
         Ok(false)
     }
 
@@ -124,6 +137,9 @@ impl<'a> Search<'a> {
             return self.satisfy(position + 1);
         }
         for (index, &Candidate { offer, has_error }) in candidates.iter().enumerate() {
+            if self.is_impossible {
+                break;
+            }
             if has_error {
                 self.charge(self.chosen.len())?;
                 if !self.is_chosen(request, offer) {

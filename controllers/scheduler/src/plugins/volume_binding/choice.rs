@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Amount;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
@@ -31,6 +31,8 @@ pub struct PodClaims {
     capacities: Vec<Option<Vec<Arc<CSIStorageCapacity>>>>,
     /// Volumes that the waiting claims may get.
     free: Vec<Arc<PersistentVolume>>,
+    /// See [`Objects::reserved_nodes`].
+    reserved_nodes: HashMap<String, String>,
 }
 
 /// Binding of a waiting claim.
@@ -69,6 +71,8 @@ pub trait Objects {
     fn capacities(&self, class: &StorageClass) -> Option<Vec<Arc<CSIStorageCapacity>>>;
     /// All volumes. Free ones that are promised to the claims of other pods refer to these claims.
     fn volumes(&self) -> Vec<Arc<PersistentVolume>>;
+    /// The nodes on which other pods will have these claims provisioned, by name of the claim.
+    fn reserved_nodes(&self, claims: &HashSet<&str>) -> HashMap<String, String>;
 }
 
 impl PodClaims {
@@ -130,6 +134,10 @@ impl PodClaims {
             let mut free = objects.volumes();
             free.retain(|volume| claim_of(volume).is_none() || is_for_us(volume));
             claims.free = free;
+            // The members of a gang can share a claim across nodes, and its binding begins only when all of them have a node.
+            let for_one_node = claims.waiting.iter().filter(|(claim, _)| !is_for_many_nodes(claim));
+            let names = for_one_node.filter_map(|(claim, _)| claim.metadata.name.as_deref());
+            claims.reserved_nodes = objects.reserved_nodes(&names.collect());
         }
         Ok(claims)
     }
@@ -196,7 +204,8 @@ impl PodClaims {
         let mut free: Vec<_> = free.cloned().collect();
         let mut choices = Vec::with_capacity(self.waiting.len());
         for (claim, class) in &self.waiting {
-            let selected = annotation(claim.as_ref(), SELECTED_NODE);
+            let reserved = || Some(self.reserved_nodes.get(claim.metadata.name.as_ref()?)?.as_str());
+            let selected = annotation(claim.as_ref(), SELECTED_NODE).or_else(reserved);
             if selected.is_some_and(|selected| Some(selected) != node.metadata.name.as_deref()) {
                 return None;
             }
@@ -214,6 +223,11 @@ impl PodClaims {
         }
         Some(choices)
     }
+}
+
+fn is_for_many_nodes(claim: &PersistentVolumeClaim) -> bool {
+    let mut modes = claim.spec.iter().flat_map(|spec| spec.access_modes.iter().flatten());
+    modes.any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))
 }
 
 fn is_sufficient(capacity: &CSIStorageCapacity, claim: &PersistentVolumeClaim) -> bool {
@@ -282,6 +296,9 @@ mod tests {
         }
         fn volumes(&self) -> Vec<Arc<PersistentVolume>> {
             self.volumes.iter().map(|(name, one)| object(name, one)).collect()
+        }
+        fn reserved_nodes(&self, _: &HashSet<&str>) -> HashMap<String, String> {
+            HashMap::new()
         }
     }
 
