@@ -51,6 +51,8 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
         "--join gets the members from the cluster: remove initial-cluster from the settings"
     );
     let token: Token = settings.token.as_deref().context("--join needs --token")?.parse()?;
+    // The start would fail on an unfinished restore, after the cluster has added this member.
+    crate::restore::finish(&data_dir)?;
     ensure!(
         !crate::server::has_store(&data_dir) && !data_dir.join(crate::server::etcd::FOLDER).exists(),
         "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folders node/, images/ \

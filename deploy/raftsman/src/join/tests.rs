@@ -265,6 +265,17 @@ async fn a_joining_server_replaces_the_certificates_of_its_former_authorities() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_with_an_unfinished_restore_does_not_join() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    crate::files::create_private_folder(&folder.path().join("b/.restoring")).unwrap();
+    let error = join(&folder.path().join("b"), &url, &token.to_string(), "b").await.unwrap_err();
+    assert!(error.to_string().contains("has not finished"), "{error:#}");
+    member.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_join_does_not_overwrite_the_keys_of_another_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);

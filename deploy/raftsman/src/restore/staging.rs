@@ -92,7 +92,8 @@ pub(crate) fn finish(data_dir: &Path) -> Result<bool> {
     let partial = data_dir.join(PARTIAL);
     if partial.exists() && !has_state(data_dir)? {
         bail!(
-            "a restore or import to {} has not finished: repeat it if it was interrupted, or delete {} to begin without data",
+            "a restore or import to {} has not finished: if it was interrupted, move other files such as logs away and repeat it, \
+             or delete {} to begin without data",
             data_dir.display(),
             partial.display()
         );
