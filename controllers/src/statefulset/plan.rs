@@ -174,12 +174,15 @@ fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut 
     let count = |number: usize| i32::try_from(number).unwrap_or(i32::MAX);
     let missing = replicas.saturating_sub(count(pods.len()));
     let unavailable = missing.saturating_add(count(pods.values().filter(is_counted).count()));
-    let capacity = usize::try_from(max_unavailable.saturating_sub(unavailable)).unwrap_or(0);
     let first = range.start.saturating_add(observed.partition());
     let candidates = pods.range(first..).rev().map(|(_, pod)| *pod);
     let outdated = candidates.filter(|pod| !observed.is_updated(pod) && !is_ending(pod));
-    let (working, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| is_ready(pod));
-    for pod in broken.into_iter().chain(working.into_iter().take(capacity)).take(BURST_PODS_MAX) {
+    let (ready, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| is_ready(pod));
+    // Pods below `minReadySeconds` still serve, so they are within the limit. They come first and do not block their own replacement.
+    let (available, young): (Vec<_>, Vec<_>) = ready.into_iter().partition(|pod| observed.is_available(pod));
+    let capacity = usize::try_from(max_unavailable.saturating_sub(unavailable - count(young.len()))).unwrap_or(0);
+    let limited = young.into_iter().chain(available).take(capacity);
+    for pod in broken.into_iter().chain(limited).take(BURST_PODS_MAX) {
         plan.phases[3].push(Step::Delete(Arc::clone(pod)));
         plan.outdated += i32::from(revision(pod) == Some(observed.current));
     }

@@ -159,9 +159,14 @@ fn a_parallel_update_replaces_unavailable_pods_first_and_counts_them() {
 }
 
 #[test]
-fn a_parallel_update_waits_for_ready_pods_to_become_available() {
-    let young = json!({"podManagementPolicy": "Parallel", "minReadySeconds": 100_000});
-    check(young, &["0 old ready", "1 old ready", "2 old ready"], "");
+fn a_parallel_update_replaces_ready_pods_that_are_not_yet_available_within_its_limit() {
+    let parallel = || json!({"podManagementPolicy": "Parallel", "minReadySeconds": 60});
+    check(parallel(), &["0 old ready young", "1 old ready young", "2 old ready young"], "-2");
+    check(parallel(), &["0 old ready young", "1 old ready young", "2 new ready young"], "");
+    check(parallel(), &["0 old ready young", "1 old ready", "2 old ready"], "-0");
+    check(parallel(), &["0 old", "1 old ready young", "2 old ready"], "-0");
+    // A rollback.
+    check(parallel(), &["0 new ready", "1 new ready", "2 old ready young"], "-2");
 }
 
 /// An outdated pod would be deleted again at once, because it is not ready yet.
