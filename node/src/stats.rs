@@ -32,7 +32,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 const FIRST_PERIOD: Duration = Duration::from_secs(1);
 /// Time between two measurements of the pods' files (kubelet: `volumeStatsAggPeriod`).
 const DISK_PERIOD: Duration = Duration::from_secs(60);
-/// The pause after such a measurement is at least this many times as long as the time spent on files.
+/// The pause after such a measurement is at least this many times as long as the time spent on files and layers.
 const DISK_PAUSE_FACTOR: u32 = 10;
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -111,11 +111,11 @@ impl Samples {
         let files = async {
             let mut meter = claims::Meter::default();
             loop {
-                let mut spent_on_files = Duration::ZERO;
+                let mut time_spent = Duration::ZERO;
                 let mut next = Disk { images: shared.runtime.image_store().await.ok().flatten(), ..Disk::default() };
                 for pod in shared.roster.active() {
                     let (used, spent) = setup.measure_pod(&pod, &shared.runtime).await;
-                    spent_on_files += spent;
+                    time_spent += spent;
                     next.pods.insert(uid(&pod).to_owned(), used);
                     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
                     for (claim, path) in setup.claim_paths(&pod) {
@@ -124,7 +124,7 @@ impl Samples {
                     }
                 }
                 disk.send_replace(Arc::new(next));
-                tokio::time::sleep(DISK_PERIOD.max(spent_on_files * DISK_PAUSE_FACTOR)).await;
+                tokio::time::sleep(DISK_PERIOD.max(time_spent * DISK_PAUSE_FACTOR)).await;
             }
         };
         let counters = async {

@@ -118,10 +118,8 @@ mod tests {
     use super::*;
     use crate::auth::UserInfo;
     use crate::http::usage::UnreadBody;
-    use daemon::frames::{CONTINUATION, END_HEADERS, HEADERS, PUSH_PROMISE};
+    use daemon::frames::{CONTINUATION, DATA, END_HEADERS, HEADERS, PUSH_PROMISE};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    const DATA: u8 = 0;
 
     #[tokio::test]
     async fn acknowledgements_of_a_long_watch_do_not_count_as_an_incomplete_request() {

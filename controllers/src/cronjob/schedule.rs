@@ -65,7 +65,8 @@ fn recent(observed: &Observed<'_>, schedule: &Schedule, has_deadline: bool) -> R
     let (status, now) = (observed.cron_job.status.as_ref(), observed.now);
     let last = status.and_then(|status| status.last_schedule_time.as_ref());
     let mut since = last.map_or_else(|| created(&observed.cron_job.metadata), |time| time.0);
-    // Unlike in kube-controller-manager, an interval is not counted from the deadline: a longer one would never start a Job.
+    // Unlike in kube-controller-manager, `@every` is not counted from the deadline. An interval that is longer than
+    // `startingDeadlineSeconds` would then never start a Job.
     if let Some(seconds) = observed.spec().starting_deadline_seconds.filter(|_| has_deadline && !schedule.is_interval())
     {
         let deadline = now.checked_sub(SignedDuration::from_secs(seconds));

@@ -159,7 +159,8 @@ impl Claims {
         let mut is_live = false;
         while let Some(owners) = retention::owners(&claim, set, pod) {
             // The set can have been deleted with `--cascade=orphan` since this reconciliation began. The garbage collector would then
-            // delete the claim because of the new reference. After another kind of deletion, a claim without an owner is kept too.
+            // delete the claim because of the new reference. The check also fails after a cascading deletion, so the claim
+            // then stays despite `whenDeleted: Delete`.
             if owners.iter().any(|owner| owner.uid == uid(&set.metadata)) {
                 ownership::check_live(set, &self.api(set)).await?;
             }

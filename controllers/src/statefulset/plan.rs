@@ -178,7 +178,8 @@ fn replace(observed: &Observed<'_>, pods: &BTreeMap<i32, &Arc<Pod>>, plan: &mut 
     let candidates = pods.range(first..).rev().map(|(_, pod)| *pod);
     let outdated = candidates.filter(|pod| !observed.is_updated(pod) && !is_ending(pod));
     let (ready, broken): (Vec<_>, Vec<_>) = outdated.partition(|pod| is_ready(pod));
-    // Pods below `minReadySeconds` still serve, so they are within the limit. They come first and do not block their own replacement.
+    // A young pod is ready, but not yet for `minReadySeconds`. It serves requests, so `maxUnavailable` limits its deletion. It is
+    // subtracted from the unavailable pods, or it would block its own replacement.
     let (available, young): (Vec<_>, Vec<_>) = ready.into_iter().partition(|pod| observed.is_available(pod));
     let capacity = usize::try_from(max_unavailable.saturating_sub(unavailable - count(young.len()))).unwrap_or(0);
     let limited = young.into_iter().chain(available).take(capacity);

@@ -450,12 +450,13 @@ async fn lists_of_several_short_objects_are_converted_in_turns() {
     // Waits for the cache.
     server.get(MAPS).await.expect(200);
     let path = format!("{MAPS}?resourceVersion=0");
-    for accept in ["application/yaml", "application/json;as=Table;v=v1;g=meta.k8s.io"] {
+    // YAML takes a second turn for the conversion of the whole list.
+    for (accept, turns) in [("application/yaml", 2), ("application/json;as=Table;v=v1;g=meta.k8s.io", 1)] {
         let headers = [("accept", accept)];
         let requests = (0..REQUESTS).map(|_| server.send(Method::GET, &path, &headers, ""));
         let (replies, polls) = count_polls(futures::future::join_all(requests)).await;
         assert!(replies.iter().all(|reply| reply.code == 200));
-        assert!(polls >= REQUESTS, "{accept}: {polls} polls");
+        assert!(polls >= turns * REQUESTS, "{accept}: {polls} polls");
     }
 }
 

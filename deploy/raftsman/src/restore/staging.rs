@@ -103,7 +103,7 @@ pub(crate) fn finish(data_dir: &Path) -> Result<bool> {
 
 /// True if a server or a store has used the directory. Other files, such as a log, do not count.
 fn has_state(data_dir: &Path) -> Result<bool> {
-    let is_of_server = ["store", crate::server::etcd::FOLDER].iter().any(|name| data_dir.join(name).exists());
+    let is_of_server = crate::server::has_store(data_dir) || data_dir.join(crate::server::etcd::FOLDER).exists();
     Ok(is_of_server || store::member::is_in_use(&store::Config::single(data_dir))?)
 }
 
@@ -245,6 +245,8 @@ mod tests {
         fs::write(folder.path().join("etcd.log"), "").unwrap();
         assert!(finish(folder.path()).is_err(), "a log file is no data");
         fs::create_dir(folder.path().join("store")).unwrap();
+        assert!(finish(folder.path()).is_err(), "an empty folder is no data");
+        fs::create_dir(folder.path().join("store/state")).unwrap();
         assert!(!finish(folder.path()).unwrap(), "a server that has its own data still starts");
     }
 

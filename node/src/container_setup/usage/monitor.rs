@@ -18,10 +18,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Pods whose files are measured at the same time; each occupies a thread.
+/// Pods whose layers or files are measured at the same time. Each measurement of files occupies a thread.
 pub(in crate::container_setup) const MEASURED_PODS_MAX: usize = 2;
 /// Longest wait for the runtime to report all layers of a pod. They share a shim, which can hang.
 const LAYERS_MAX: Duration = Duration::from_secs(2 * 60);
+/// Longest part of that wait that occupies a slot and counts as time spent.
+const LAYERS_COUNTED_MAX: Duration = Duration::from_secs(10);
 /// Longest measurement of files. With millions of files it ends early, and the result is too low.
 const MEASUREMENT_MAX: Duration = Duration::from_secs(10);
 
@@ -118,11 +120,11 @@ impl ContainerSetup {
     }
 
     /// Asks the runtime for the usage of writable layers. Also returns the duration of the successful calls, in which CRI-O reads the
-    /// files. A shim that hangs does no work, so its time does not count, and the slot is released after a while.
+    /// files. Failed calls, such as those to a shim that hangs, do not count.
     async fn measure_layers(&self, containers: Vec<(String, String)>, runtime: &dyn Runtime) -> (Usage, Duration) {
         let slot = self.measuring.acquire().await;
         let release_slot = async {
-            tokio::time::sleep(MEASUREMENT_MAX).await;
+            tokio::time::sleep(LAYERS_COUNTED_MAX).await;
             drop(slot);
             std::future::pending::<Infallible>().await
         };
@@ -142,8 +144,8 @@ impl ContainerSetup {
             () = calls => {}
             never = release_slot => match never {},
         }
-        // A long call can also be that of a shim that responds late.
-        (usage, spent.min(MEASUREMENT_MAX))
+        // Limited, because a shim that responds late would otherwise cause a long pause.
+        (usage, spent.min(LAYERS_COUNTED_MAX))
     }
 }
 
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pods_whose_shims_hang_do_not_delay_the_measurement_of_another_pod() {
+    async fn pods_whose_shims_hang_release_their_slots_for_measurements() {
         let root = tempfile::tempdir().unwrap();
         let (options, real) = options(root.path());
         let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
@@ -215,7 +217,10 @@ mod tests {
             began.elapsed()
         };
         let times = futures::future::join_all(pods.iter().map(ended_after)).await;
-        assert!(times[0] >= LAYERS_MAX && times[MEASURED_PODS_MAX] < LAYERS_MAX, "{times:?}");
+        assert!(
+            times[0] >= LAYERS_MAX && times[MEASURED_PODS_MAX].as_secs() <= LAYERS_COUNTED_MAX.as_secs(),
+            "{times:?}"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -226,7 +231,7 @@ mod tests {
         let runtime = FaultyRuntime::new();
         runtime.inject("writable_layer", Fault::Takes(Duration::from_secs(30)));
         let (_, spent) = setup.measure_pod(&pod_with_container(), &(Arc::new(runtime) as Arc<dyn Runtime>)).await;
-        assert_eq!(spent, MEASUREMENT_MAX);
+        assert_eq!(spent, LAYERS_COUNTED_MAX);
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// Time between two measurements of a pod, as in the kubelet's eviction manager.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The pause after a measurement is at least this many times as long as the time spent on files.
+/// The pause after a measurement is at least this many times as long as the time spent on files and layers.
 const PAUSE_FACTOR: u32 = 10;
 
 /// Measures the pod periodically until it has ended or the node ends it. Returns at once if it has no limits.
@@ -24,8 +24,8 @@ pub(super) async fn enforce(shared: &Shared, uid: &str) {
         let mut pause = PERIOD;
         match Observed::read(shared.runtime.as_ref(), uid).await {
             Ok(observed) if is_active(&pod, &observed) => {
-                let (used, spent_on_files) = setup.measure_running(&pod, &observed, &shared.runtime).await;
-                pause = pause.max(spent_on_files * PAUSE_FACTOR);
+                let (used, time_spent) = setup.measure_running(&pod, &observed, &shared.runtime).await;
+                pause = pause.max(time_spent * PAUSE_FACTOR);
                 if let Some(message) = usage::eviction_message(&pod, &used) {
                     // A pod that has ended or was evicted during the measurement keeps that result.
                     let newest = Observed::read(shared.runtime.as_ref(), uid).await;

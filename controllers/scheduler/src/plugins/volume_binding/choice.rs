@@ -134,7 +134,8 @@ impl PodClaims {
             let mut free = objects.volumes();
             free.retain(|volume| claim_of(volume).is_none() || is_for_us(volume));
             claims.free = free;
-            // The members of a gang can share a claim across nodes, and its binding begins only when all of them have a node.
+            // Claims for many nodes are left out. A gang that shares one may need several nodes, and its claims are bound only after
+            // all of its pods have a node.
             let for_one_node = claims.waiting.iter().filter(|(claim, _)| !is_for_many_nodes(claim));
             let names = for_one_node.filter_map(|(claim, _)| claim.metadata.name.as_deref());
             claims.reserved_nodes = objects.reserved_nodes(&names.collect());
