@@ -46,6 +46,8 @@ struct Inner {
     cut: BTreeSet<(u64, u64)>,
     /// Additional delay of entries, by receiver.
     slow: BTreeMap<u64, Duration>,
+    /// Bytes per second, by receiver. Each message has the whole rate for itself.
+    rates: BTreeMap<u64, u32>,
     /// Additional delay of all requests and responses of a method.
     slow_methods: Vec<(Method, Duration)>,
     conditions: NetworkConditions,
@@ -86,6 +88,7 @@ impl Network {
             members: BTreeMap::new(),
             cut: BTreeSet::new(),
             slow: BTreeMap::new(),
+            rates: BTreeMap::new(),
             slow_methods: Vec::new(),
             conditions: HEALTHY,
             recorded: None,
@@ -108,6 +111,11 @@ impl Network {
         self.inner.lock().slow.insert(to, delay);
     }
 
+    /// Delays every request to a member by the time that its size takes at this rate.
+    pub fn limit_rate(&self, to: u64, bytes_per_second: u32) {
+        self.inner.lock().rates.insert(to, bytes_per_second);
+    }
+
     /// Delays every request and response of a method by `delay`.
     pub fn slow_down_method(&self, method: Method, delay: Duration) {
         self.inner.lock().slow_methods.push((method, delay));
@@ -118,6 +126,7 @@ impl Network {
         let mut inner = self.inner.lock();
         inner.cut.clear();
         inner.slow.clear();
+        inner.rates.clear();
         inner.slow_methods.clear();
     }
 
@@ -154,7 +163,8 @@ impl Network {
         let has_entries = method == Method::Append && bytes > HEARTBEAT_BYTES_MAX;
         let slow = inner.slow.get(&to).copied().filter(|_| has_entries).unwrap_or_default();
         let slow_method = inner.slow_methods.iter().find(|(slow, _)| *slow == method);
-        (!lost).then_some(delay + slow + slow_method.map_or(Duration::ZERO, |(_, delay)| *delay))
+        let transfer = inner.rates.get(&to).map_or(Duration::ZERO, |rate| Duration::from_secs(bytes as u64) / *rate);
+        (!lost).then_some(delay + slow + transfer + slow_method.map_or(Duration::ZERO, |(_, delay)| *delay))
     }
 
     /// Delay after which a request arrives again, if it does.

@@ -125,12 +125,14 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             // openraft purges no entry that it is sending. After this error it checks the log again, and sends a snapshot.
             return Err(RPCError::Network(NetworkError::new(&TooFarBehind(self.target.id))));
         }
+        let message = encode_append(&request);
         let limit = match request.entries.is_empty() {
             true => option.hard_ttl(),
-            false => option.hard_ttl().max(APPEND_TIMEOUT_MIN),
+            // After a timeout openraft sends the same entries again, so a slow link must get enough time for them.
+            false => option.hard_ttl().max(APPEND_TIMEOUT_MIN) + snapshot::transfer_time_max(message.len()),
         };
         let sent = Instant::now();
-        let reply = self.call(RPCTypes::AppendEntries, Method::Append, encode_append(&request), limit).await?;
+        let reply = self.call(RPCTypes::AppendEntries, Method::Append, message, limit).await?;
         if request.entries.is_empty() {
             let seconds = sent.elapsed().as_secs_f64();
             self.metrics.network().update_peer(self.target.id, |series| series.round_trip_seconds.observe(seconds));

@@ -24,6 +24,11 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the receiver may take to rebuild its index at the end.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The time that this many bytes take on the slowest link over which a snapshot arrives.
+pub(super) fn transfer_time_max(bytes: usize) -> Duration {
+    PIECE_TIMEOUT.mul_f64(bytes as f64 / PIECE_BYTES as f64)
+}
+
 /// openraft's snapshot of this state.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 

@@ -101,6 +101,18 @@ async fn a_member_with_a_slow_link_does_not_hinder_the_others_and_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_with_little_bandwidth_gets_a_large_entry() {
+    let Scenario { cluster, faulty, .. } = Scenario::start(24).await;
+    let leading = leader(&cluster).await;
+    cluster.network.limit_rate(id(&cluster, faulty), 128 << 10);
+    // The write now needs the slow member, and takes 4 s to reach it.
+    cluster.crash(3 - leading - faulty);
+    let running = cluster.running(leading).unwrap();
+    let request = pb::PutRequest { key: "large".into(), value: vec![7u8; 512 << 10].into(), ..Default::default() };
+    call(&running, running.store.put(request)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_member_with_a_slow_disk_does_not_hinder_the_others_and_catches_up() {
     let scenario = Scenario::start(23).await;
     scenario.cluster.set_disk_latency(scenario.faulty, Duration::from_secs(3));
