@@ -29,6 +29,9 @@ pub(crate) fn settings(config: &Config, cluster_id: u64) -> Result<Arc<openraft:
         enable_leader_restore: Some(planted(Bug::ResumeLeadership)),
         // A leader that lost its quorum falls silent, so that the others may elect; shortest value that is allowed.
         quorum_loss_probe_interval: Some(2 * election_timeout_max),
+        // A follower that runs on an older copy of its data gets the lost entries again. Members of the simulation never lose
+        // acknowledged entries, so there openraft's assertion against that stays on.
+        allow_log_reversion: Some(!cfg!(simulation)),
         max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
         max_append_entries: Some(ENTRIES_PER_APPEND_MAX),
         snapshot_policy: openraft::SnapshotPolicy::Never,

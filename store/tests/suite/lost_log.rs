@@ -248,6 +248,30 @@ async fn a_follower_on_an_older_copy_of_its_data_is_rejected_by_the_leader() {
     panic!("no leader stayed for long enough");
 }
 
+#[tokio::test]
+async fn an_older_copy_that_could_not_reach_the_leader_at_its_start_gets_the_entries_again() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let (follower_id, third_id) = (cluster.id(follower), cluster.id(3 - leader - follower));
+    let older = tempfile::tempdir().unwrap();
+    cluster.stop_member(follower).await;
+    copy_files(cluster.directory(follower), older.path());
+    cluster.start_member(follower).await;
+    cluster.net.cut(third_id);
+    put_at(&cluster.client(leader), "key", "acknowledged").await;
+    cluster.net.heal();
+    cluster.stop_member(follower).await;
+    wipe(cluster.directory(follower));
+    copy_files(older.path(), cluster.directory(follower));
+    cluster.net.cut(follower_id);
+    cluster.start_member(follower).await;
+    cluster.net.heal();
+    let client = cluster.client(follower);
+    let read = eventually("a linearizable read", || async { client.range(get("key")).await.ok() }).await;
+    assert_eq!(read.kvs[0].value, "acknowledged");
+    assert_eq!(cluster.failure(leader), None);
+}
+
 /// After the leader was restarted, no member knows what the follower had acknowledged.
 #[tokio::test]
 async fn an_older_copy_does_not_help_to_elect_a_leader_that_lacks_a_committed_write() {
