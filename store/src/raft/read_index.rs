@@ -29,8 +29,10 @@ use crate::probe::{Bug, planted};
 
 /// Reads that wait for a read index in the queue. Further ones wait for a free slot.
 pub(crate) const WAITING_READS_MAX: usize = 16_384;
-/// Timeout of a request to the leader, and of the leader's heartbeats to a quorum.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bounds of the timeout of a request to the leader, and of the leader's heartbeats to a quorum. A read checks its own deadline only
+/// between such attempts.
+const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// A read that waits for its index.
 pub(crate) type WaitingRead = oneshot::Sender<Result<u64, Error>>;
@@ -78,12 +80,21 @@ impl ReadIndexRequester {
     }
 
     async fn request(&self) -> Result<u64, Error> {
+        // A round trip may take 40% of this.
+        let election_timeout = self.leadership.election_timeout();
         if let Some(leader) = self.leadership.leader() {
+            // The request takes one round trip, the leader's current round up to two, and its next round two more.
+            let limit = (election_timeout * 5 / 2).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX);
             // The vote must be read now, after the reads have arrived: it proves that this member had elected no other leader by then.
-            return forward::request_read_index(&*self.transport, &leader, self.log.vote(), ROUND_TIMEOUT).await;
+            let request = forward::request_read_index(&*self.transport, &leader, self.log.vote(), limit);
+            return tokio::select! {
+                biased;
+                index = request => index,
+                () = self.leadership.replaced(leader.id) => Err(Error::NO_LEADER),
+            };
         }
         let round = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
-        match tokio::time::timeout(ROUND_TIMEOUT, round).await {
+        match tokio::time::timeout(election_timeout.clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX), round).await {
             Ok(Ok((read, _))) => Ok(read.index()),
             Ok(Err(_)) => Err(Error::NO_LEADER),
             Err(_) => Err(Error::TIMEOUT),
@@ -105,7 +116,7 @@ pub(super) async fn confirmed_index(raft: &Raft, follower: u64, vote: Vote) -> O
         raft.external_request(move |state| _ = sender.send(confirm(state))).await.ok()?;
         confirmed.await.ok()?
     };
-    tokio::time::timeout(ROUND_TIMEOUT, index).await.ok()?
+    tokio::time::timeout(ROUND_TIMEOUT_MIN, index).await.ok()?
 }
 
 /// True if a follower's vote proves that the leader knows everything that was committed before the follower sent it.

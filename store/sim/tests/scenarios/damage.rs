@@ -42,6 +42,8 @@ async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         running.member.suspend();
         cluster.network.heal();
+        // The repair must not end before the next request to the leader.
+        cluster.network.slow_down_method(Method::Snapshot, TIMEOUT);
     };
     let (response, ()) = tokio::join!(read, found);
     assert_eq!(response.unwrap_err(), Error::UNHEALTHY);
@@ -145,6 +147,8 @@ async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         running.member.suspend();
         cluster.network.heal();
+        // The repair must not end before the next request to the leader.
+        cluster.network.slow_down_method(Method::Snapshot, TIMEOUT);
     };
     let (saved, ()) = tokio::join!(save, found);
     assert_eq!(saved.map(drop).unwrap_err().to_string(), Error::UNHEALTHY.to_string());

@@ -39,3 +39,34 @@ async fn term(cluster: &Cluster, member: usize) -> u64 {
     let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
     call(&running, running.store.range(request)).await.unwrap().header.unwrap().raft_term
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_follower_of_a_busy_leader_serves_linearizable_reads() {
+    let cluster = new_cluster(5, 19);
+    for member in 0..5 {
+        cluster.start(member).await.unwrap();
+    }
+    let leading = leader(&cluster).await;
+    put(&cluster, leading, "value").await.unwrap();
+    let before = term(&cluster, leading).await;
+    for crashed in [1, 2] {
+        cluster.crash((leading + crashed) % 5);
+    }
+    for method in [Method::Append, Method::ReadIndex] {
+        cluster.network.slow_down_method(method, Duration::from_millis(190));
+    }
+    let reads_at_leader = async {
+        loop {
+            term(&cluster, leading).await;
+        }
+    };
+    let reads_at_follower = async {
+        for _ in 0..20 {
+            assert_eq!(term(&cluster, (leading + 3) % 5).await, before);
+        }
+    };
+    tokio::select! {
+        () = reads_at_leader => {}
+        () = reads_at_follower => {}
+    }
+}
