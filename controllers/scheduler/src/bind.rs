@@ -146,9 +146,10 @@ pub(crate) async fn mark(
     patch_status(client, pod, json!({ "metadata": metadata, "status": status })).await
 }
 
+/// Does nothing if the pod has changed, since it may have a new nominated node. Its next attempt then writes the status.
 pub(crate) async fn clear_nomination(client: &Client, pod: &PodInfo) -> Result<(), kube::Error> {
-    patch_status(client, pod, json!({ "metadata": { "uid": pod.uid() }, "status": { "nominatedNodeName": null } }))
-        .await
+    let metadata = json!({ "uid": pod.uid(), "resourceVersion": pod.pod.metadata.resource_version });
+    patch_status(client, pod, json!({ "metadata": metadata, "status": { "nominatedNodeName": null } })).await
 }
 
 /// Sets the condition `DisruptionTarget` of a victim and deletes it with its own grace period.

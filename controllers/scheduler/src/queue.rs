@@ -228,6 +228,11 @@ impl SchedulingQueue {
         self.pods.get(uid).is_some_and(|(_, stage)| matches!(stage, Stage::InFlight))
     }
 
+    /// True if [`Self::pop`] has returned the pod at least once.
+    pub fn was_attempted(&self, uid: &str) -> bool {
+        self.pods.get(uid).is_some_and(|(queued, _)| queued.attempts > 0)
+    }
+
     /// The last state of a pod that [`Self::put`] received.
     pub fn newest(&self, uid: &str) -> Option<&Arc<PodInfo>> {
         self.pods.get(uid).map(|(queued, _)| &queued.pod)
@@ -235,7 +240,7 @@ impl SchedulingQueue {
 
     /// Stops keeping events for a pod in flight. A binding can wait minutes for volumes, and events hold old states of pods and
     /// nodes. If the pod is rejected later, it is retried after a delay.
-    pub fn start_binding(&mut self, uid: &str) {
+    pub fn stop_keeping_events(&mut self, uid: &str) {
         self.in_flight.remove(uid);
         self.drop_old_events();
     }
@@ -272,6 +277,17 @@ impl SchedulingQueue {
             self.insert(queued, Stage::Unschedulable(now), "ScheduleAttemptFailure");
         }
         self.drop_old_events();
+    }
+
+    /// Retries a pod that has lost its nominated node, without waiting for an event.
+    pub fn retry(&mut self, uid: &str, now: Instant) {
+        if self.is_in_flight(uid) {
+            self.stop_keeping_events(uid);
+        } else if matches!(self.pods.get(uid), Some((_, Stage::Unschedulable(_))))
+            && let Some(queued) = self.take(uid)
+        {
+            self.activate_or_back_off(queued, now, "ForceActivate");
+        }
     }
 
     /// Records an event and retries the pods that it may help.
@@ -491,7 +507,7 @@ mod tests {
         queue.put(pod("p"), now);
         queue.pop(now).unwrap();
         queue.handle_event(&event(), now);
-        queue.start_binding("p");
+        queue.stop_keeping_events("p");
         queue.handle_event(&event(), now);
         assert_eq!((queue.missed.len(), queue.is_in_flight("p")), (0, true));
         queue.reject("p", ["VolumeBinding"].into(), now);

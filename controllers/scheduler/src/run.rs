@@ -20,7 +20,7 @@ use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
 use api_client::leader::Fence;
 use api_client::{Delta, InformerFactory, Poster, Recorder};
-use attempt::{Attempt, Work};
+use attempt::Attempt;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -174,7 +174,7 @@ impl Scheduler {
             timer.observe_duration();
             let (scheduler, nodes) = (Arc::clone(&self), snapshot.nodes().len());
             let attempt = Attempt { scheduler, profile, pod: queued.pod, number: queued.attempts, nodes, since };
-            let work = decision.map_or_else(Work::Fail, |decision| attempt.begin(decision));
+            let work = decision.map_or_else(|failure| attempt.abort(failure), |decision| attempt.begin(decision));
             self.supervisor.spawn(BINDER, attempt.finish(work, slot).map(Ok::<(), Infallible>));
             if since.elapsed() > SLOW_DECISION {
                 tokio::task::yield_now().await;

@@ -323,7 +323,7 @@ async fn an_idle_scheduler_ends_the_backoff_of_a_helped_pod_at_a_limited_rate() 
     tokio::time::advance(Duration::from_millis(20)).await;
     assert_eq!(pop(&mut queue).as_deref(), Some("p"));
     // A failed binding is not repeated early.
-    queue.start_binding("p");
+    queue.stop_keeping_events("p");
     reject_and_help(&mut queue);
     tokio::time::advance(Duration::from_secs(1)).await;
     assert_eq!(pop(&mut queue), None);

@@ -52,8 +52,17 @@ impl Attempt {
         let Some(candidate) = candidate else { return Work::Reject(outcome) };
         let mut displaced = state.cache.nominated_for(&candidate.node);
         displaced.retain(|other| other.priority() < self.pod.priority());
-        displaced.iter().for_each(|other| state.nominate(other, None));
+        for other in &displaced {
+            state.nominate(other, None);
+            state.queue.retry(other.uid(), Instant::now());
+        }
         Work::Preempt(outcome, candidate, displaced)
+    }
+
+    /// Frees the nominated node after a failed cycle. A lasting error, such as a broken extender, would otherwise block the node.
+    pub(super) fn abort(&self, failure: Failure) -> Work {
+        self.scheduler.state.lock().nominate(&self.pod, None);
+        Work::Fail(failure)
     }
 
     /// Sends the requests. The pod stays in flight until they have ended, so it does not preempt twice at a time.
@@ -112,7 +121,7 @@ impl Attempt {
 
     async fn bind(&self, node: &str, waiting: Vec<Waiting>) {
         let pod = &self.pod;
-        self.scheduler.state.lock().queue.start_binding(pod.uid());
+        self.scheduler.state.lock().queue.stop_keeping_events(pod.uid());
         if !waiting.is_empty()
             && let Err(failure) = Box::pin(self.wait(waiting)).await
         {
@@ -162,8 +171,7 @@ impl Attempt {
             if was_assumed && self.scheduler.state.lock().cancel_wait(victim.uid()) {
                 message += " (in kube-scheduler memory).";
             } else if let Err(error) = bind::preempt(client, victim, self.profile.name).await {
-                // With its nomination the pod would wait for the first victims and not delete the others.
-                self.scheduler.change(|state| state.nominate(&self.pod, None));
+                // The nomination stays. Otherwise new pods would replace the first victims, and be preempted again and again.
                 return Err(Failure::new(format!("failed to preempt pod {}: {error}", victim.uid())));
             }
             self.record(victim, Level::Normal, "Preempted", "Preempting", message);

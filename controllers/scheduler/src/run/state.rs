@@ -101,9 +101,10 @@ impl State {
 
     fn waiting_pod_changed(&mut self, delta: &Delta<Pod>, pod: &Arc<PodInfo>) {
         if !self.cache.is_assumed(pod.uid()) {
-            // The cache is ahead of the status, unless the status has just changed.
+            // After the first attempt, the status only repeats the decisions of this scheduler, and can be late.
             let is_same = matches!(delta, Delta::Applied { old: Some(old), .. } if nominated_node(old) == nominated_node(&pod.pod));
-            let node = if is_same { self.cache.nomination(pod.uid()) } else { nominated_node(&pod.pod) };
+            let keeps_cached = is_same || self.queue.was_attempted(pod.uid());
+            let node = if keeps_cached { self.cache.nomination(pod.uid()) } else { nominated_node(&pod.pod) };
             self.nominate(pod, node.map(str::to_owned).as_deref());
         } else if !self.queue.is_in_flight(pod.uid()) {
             return;
@@ -156,6 +157,30 @@ mod tests {
             let ((), is_woken) = state.change(|state| state.cache.set_node(node(&format!("n{number}"))));
             assert_eq!(is_woken, number == OUTDATED_OBJECTS_MAX, "{number}");
         }
+    }
+
+    #[test]
+    fn a_late_change_of_the_status_does_not_undo_a_newer_decision() {
+        let (plain, nominated) = (pod("p"), pod(r#"p status={"nominatedNodeName":"n"}"#));
+        for (old, new, decided) in [(&plain, &nominated, None), (&nominated, &plain, Some("other"))] {
+            let mut state = State::new(queue());
+            state.pod_changed(&Delta::Applied { old: None, new: Arc::clone(&old.pod) }, old);
+            assert_eq!(state.cache.nomination("p"), nominated_node(&old.pod));
+            state.queue.pop(Instant::now()).unwrap();
+            state.nominate(old, decided);
+            state.pod_changed(&Delta::Applied { old: Some(Arc::clone(&old.pod)), new: Arc::clone(&new.pod) }, new);
+            assert_eq!(state.cache.nomination("p"), decided);
+        }
+    }
+
+    #[test]
+    fn a_pod_that_loses_its_nomination_during_an_attempt_does_not_wait_for_an_event() {
+        let (mut queue, now) = (queue(), Instant::now());
+        queue.put(pod("p"), now);
+        queue.pop(now).unwrap();
+        queue.retry("p", now);
+        queue.reject("p", ["NodeResourcesFit"].into(), now);
+        assert_eq!(queue.lengths(), (0, 1, 0, 0));
     }
 
     #[test]

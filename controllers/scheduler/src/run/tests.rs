@@ -1,6 +1,7 @@
 //! Tests of a running scheduler. They apply objects to its informers and read its requests.
 
 mod gangs;
+mod nominations;
 
 use crate::testing::{failure, node, object, pod};
 use crate::{Config, start};
@@ -37,6 +38,7 @@ struct Cluster {
 impl Cluster {
     /// A cluster with one node that has 4 CPUs and one device. Its API server accepts bindings, except those of the pods `forbidden` and
     /// `missing`, and has no objects. Requests for a single ResourceClaim hang, except for `late`, whose writes time out.
+    /// The deletion of the pod `protected` is denied.
     async fn start() -> Self {
         Self::with(Config::default()).await
     }
@@ -65,6 +67,7 @@ impl Cluster {
                     Some(target) if target.ends_with("/forbidden") => 403,
                     Some(target) if target.ends_with("/missing") => 404,
                     Some(_) => 201,
+                    None if path.ends_with("/pods/protected") => 403,
                     None => 404,
                 };
                 Ok::<_, Infallible>(failure(code, ""))

@@ -4,8 +4,9 @@ use super::*;
 use crate::config::Connect;
 
 impl Cluster {
-    /// A cluster in which each decision takes one second, because it reads the pod for an extender. Names of pods must begin with `s`.
-    async fn slow() -> Self {
+    /// A cluster in which each decision takes one second, because it reads the pod for an extender. Unless the name of a pod begins with `s`,
+    /// its attempts end with an error.
+    pub(super) async fn slow() -> Self {
         let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
             "extenders": [{"urlPrefix": "http://unused"}]});
         let connect: Connect = |_| {
