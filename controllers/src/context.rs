@@ -16,8 +16,17 @@ pub type ClientFor = Arc<dyn Fn(&str) -> Client + Send + Sync>;
 /// Signs the token of a service account. The error is a message.
 pub type SignToken = Arc<dyn Fn(&tokens::Claims) -> Result<String, String> + Send + Sync>;
 
-/// Issues a certificate, as PEM. The error is a message.
-pub type SignCertificate = Arc<dyn Fn(&certificates::Order) -> Result<String, String> + Send + Sync>;
+/// Issues a certificate, as PEM.
+pub type SignCertificate = Arc<dyn Fn(&certificates::Order) -> Result<String, SignError> + Send + Sync>;
+
+/// The reason why no certificate was issued, as a message.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SignError {
+    /// The request can never be signed.
+    Request(String),
+    /// A later attempt may succeed, for example with a new CA.
+    Signer(String),
+}
 
 #[derive(Clone)]
 pub struct Options {

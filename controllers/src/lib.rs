@@ -58,7 +58,7 @@ mod testing;
 mod tests;
 mod trigger_time;
 
-pub use context::{ClientFor, Context, Options, SignCertificate, SignToken};
+pub use context::{ClientFor, Context, Options, SignCertificate, SignError, SignToken};
 pub use informers::Informers;
 pub use selection::{Selection, SelectionError};
 

@@ -1,8 +1,8 @@
 //! Watches certificate signing requests and carries out the plan.
 
 use super::plan::{self, Permission, Step};
-use crate::Context;
 use crate::objects::{ignore_gone_or_changed, name, uid};
+use crate::{Context, SignError};
 use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
@@ -54,6 +54,7 @@ impl Controller {
         }
         let mut new = csr.clone();
         let status = new.status.get_or_insert_default();
+        let failed = |problem| condition("Failed", "SignerValidationFailure", problem, now);
         let written = match plan::step(csr) {
             Step::Nothing => {
                 let wait = deleted_at.and_then(|time| Duration::try_from(time.duration_since(now)).ok());
@@ -66,20 +67,19 @@ impl Controller {
                 api.replace_subresource("approval", &own, &PostParams::default(), &new).await
             }
             Step::Fail(problem) => {
-                let condition = condition("Failed", "SignerValidationFailure", problem, now);
-                status.conditions.get_or_insert_default().push(condition);
+                status.conditions.get_or_insert_default().push(failed(problem));
                 api.replace_status(&own, &PostParams::default(), &new).await
             }
             Step::Sign(order) => {
-                let certificate = match (self.context.options.sign_certificate)(&order) {
-                    Ok(certificate) => certificate,
-                    Err(error) => {
+                match (self.context.options.sign_certificate)(&order) {
+                    Ok(certificate) => status.certificate = Some(ByteString(certificate.into_bytes())),
+                    Err(SignError::Request(problem)) => status.conditions.get_or_insert_default().push(failed(problem)),
+                    Err(SignError::Signer(error)) => {
                         let (request, uid) = (name(&csr.metadata), uid(&csr.metadata));
                         tracing::warn!(request, uid, error, "failed to sign a certificate; retrying");
                         return Ok(Next::Retry);
                     }
-                };
-                status.certificate = Some(ByteString(certificate.into_bytes()));
+                }
                 api.replace_status(&own, &PostParams::default(), &new).await
             }
         };

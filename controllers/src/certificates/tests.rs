@@ -1,5 +1,6 @@
 use super::controller::Controller;
 use super::plan::{Step, deleted_at, step};
+use crate::SignError;
 use crate::testing::context;
 use api_client::testing::Server;
 use api_client::worker::Next;
@@ -120,5 +121,21 @@ async fn a_kubelet_gets_a_certificate_if_it_may_request_one() {
         assert_eq!(server.get(PATH).expect("it exists")["status"]["certificate"], "Q0VSVA==");
         controller.reconcile(&approved, at("2026-01-03T00:00:00Z")).await.expect("deleted");
         assert_eq!(server.get(PATH), None);
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_can_never_be_signed_fails_and_a_broken_signer_is_retried() {
+    let request = csr(KUBELET, &["client auth", "digital signature"], &["Approved"]);
+    let errors: [fn(String) -> SignError; 2] = [SignError::Request, SignError::Signer];
+    for (error, (next, condition)) in
+        errors.into_iter().zip([(Next::Wait, json!("Failed")), (Next::Retry, json!(null))])
+    {
+        let server = Server::with([(PATH, serde_json::to_value(&request).expect("JSON"))]);
+        let mut context = context(&server.client());
+        Arc::make_mut(&mut context.options).sign_certificate = Arc::new(move |_| Err(error("no".to_owned())));
+        let controller = Controller { context, client: server.client() };
+        assert_eq!(controller.reconcile(&request, at("2026-01-01T00:30:00Z")).await.expect("reconciled"), next);
+        assert_eq!(server.get(PATH).expect("it exists")["status"]["conditions"][1]["type"], condition);
     }
 }

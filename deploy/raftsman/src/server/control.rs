@@ -5,13 +5,13 @@ use super::{Stages, clients, virtual_address};
 use crate::config::{Component, Config};
 use crate::pki::Pki;
 use anyhow::{Context as _, Result};
-use api::auth::authority::Authority;
+use api::auth::authority::{Authority, IssueError};
 use api::auth::keys::SigningKey;
 use api::server::Handle;
 use api_client::leader::Fence;
 use api_client::{InformerFactory, Recorder};
 use controllers::certificates::Order;
-use controllers::{Context, Informers, Options};
+use controllers::{Context, Informers, Options, SignError};
 use daemon::Supervisor;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(super) async fn start(
         selection: config.controllers.clone(),
         root_ca_pem,
         sign_token: Arc::new(move |claims| key.sign(claims).map_err(|error| error.to_string())),
-        sign_certificate: Arc::new(move |order| sign(&authority, order).map_err(|error| format!("{error:#}"))),
+        sign_certificate: Arc::new(move |order| sign(&authority, order).map_err(|error| sign_error(&error))),
         pod_pools: config.pod_pools.clone(),
         service_ranges: config.service_cidr.iter().collect(),
         node_monitor_grace_period: NODE_MONITOR_GRACE_PERIOD,
@@ -88,6 +88,13 @@ fn sign(pki: &Pki, order: &Order) -> Result<String> {
     Ok(authority.issue(&order.request, usages, order.valid_for, jiff::Timestamp::now())?)
 }
 
+fn sign_error(error: &anyhow::Error) -> SignError {
+    match error.downcast_ref() {
+        Some(IssueError::Request(problem)) => SignError::Request(problem.clone()),
+        _ => SignError::Signer(format!("{error:#}")),
+    }
+}
+
 async fn scheduler_config(config: &Config) -> Result<scheduler::Config> {
     let Some(path) = &config.scheduler_config else { return Ok(scheduler::Config::default()) };
     let flag = || format!("--scheduler-config {}", path.display());
@@ -107,4 +114,15 @@ fn start_controllers(api: &Handle, factory: &InformerFactory, options: Arc<Optio
         options,
     };
     controllers::start(&context);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_invalid_request_is_never_signed() {
+        assert_eq!(sign_error(&IssueError::Request("no".to_owned()).into()), SignError::Request("no".to_owned()));
+        assert!(matches!(sign_error(&IssueError::Expired.into()), SignError::Signer(_)));
+    }
 }
