@@ -5,6 +5,7 @@ mod environments;
 mod hardware;
 mod image_volumes;
 mod images;
+mod interrupted;
 mod isolation;
 mod last_resize;
 mod pace;
@@ -35,6 +36,7 @@ use super::unsupported::Rejection;
 use crate::container_setup::storage;
 use crate::pods::decoded::Decoded;
 use crate::probes::Probes;
+use interrupted::Interrupted;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
@@ -93,6 +95,7 @@ pub struct Worker {
     stopping: BTreeSet<String>,
     /// Those of them whose preStop hook and stop have both failed, as while the runtime restarts. The next attempt repeats the hook.
     unfinished_hooks: BTreeSet<String>,
+    interrupted: Interrupted,
     /// Containers that were in back-off at the last sync.
     backing_off: BTreeSet<String>,
     is_failure_recorded: bool,
@@ -122,6 +125,7 @@ impl Worker {
             ..status::Context::default()
         };
         let last_resize = shared.options.real.as_ref().map(|real| LastResize::load(&real.root, &pod.borrow()));
+        let interrupted = Interrupted::load(shared.options.real.as_ref().map(|real| &*real.root), &pod.borrow());
         let may_be_restored = shared.setup.is_some() && stored::statuses(&pod.borrow()).next().is_some();
         let probes = Probes::new(shared.options.node_ip.to_string());
         Self {
@@ -146,6 +150,7 @@ impl Worker {
             environments: environments::LastEnvironments::default(),
             stopping: BTreeSet::new(),
             unfinished_hooks: BTreeSet::new(),
+            interrupted,
             backing_off: BTreeSet::new(),
             is_failure_recorded: false,
             cgroup_size: None,
@@ -273,9 +278,7 @@ impl Worker {
         }
         self.resize(pod, &observed).await;
         let now = Timestamp::now();
-        let is_stopped_by_worker =
-            |name: &str| observed.newest(name).is_some_and(|one| self.stopping.contains(&one.id));
-        self.health.replaced.retain(|name| is_stopped_by_worker(name));
+        self.health.replaced = self.interrupted.names(&observed);
         plan::restart_rules::set_round(pod, &mut observed, &self.health, now);
         let plan = plan::plan(pod, &observed, &self.backoff, &self.health, now);
         if self.health.termination.is_none() {
@@ -289,6 +292,7 @@ impl Worker {
         self.health
             .replaced
             .retain(|name| is_running(name) || started.contains(name.as_str()) || unreplaced.contains(name));
+        self.interrupted.retain(&self.health.replaced);
         // The reason why a container could not start is reported as long as its start is attempted. During a back-off,
         // the status has its own reason.
         self.context.waiting.retain(|name, _| started.contains(name.as_str()));
@@ -422,7 +426,7 @@ impl Worker {
                 let Some(one) = observed.containers.iter().find(|one| one.id == *id) else { return Ok(false) };
                 if !self.stopping.contains(id) {
                     self.shared.recorder.pod(pod, Some(&one.name), false, "Killing", message.clone());
-                    self.health.replaced.insert(one.name.clone());
+                    self.interrupted.add(one);
                 }
                 self.stop(pod, observed, &[(one, grace(pod, *grace_seconds))]).await
             }

@@ -151,3 +151,22 @@ async fn final_status(api: &FakeApi) -> Value {
     let found = api.until(|write| Some(&write.body["status"]).filter(is_final).cloned());
     tokio::time::timeout(Duration::from_secs(600), found).await.expect("the pod ends")
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_agent_restarts_a_container_that_its_predecessor_has_stopped() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    pod["spec"]["containers"][0]["livenessProbe"] = json!({"exec": {"command": ["false"]}, "failureThreshold": 1});
+    let api = FakeApi::new([("nodes", node()), ("pods", pod.clone())]);
+    let (folder, first) = start_real_node(&api, &runtime).await;
+    let is_backing_off =
+        |status: &Value| status["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
+    until(|| api.writes().iter().any(|write| is_backing_off(&write.body["status"]))).await;
+    first.shut_down();
+    first.wait(Duration::from_secs(60)).await;
+
+    let (api, runs) = (FakeApi::new([("nodes", node()), ("pods", pod)]), runtime.created().len());
+    let (options, second) = (options(folder.path()).0, Supervisor::new());
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
+    until(|| runtime.created().len() > runs).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+}

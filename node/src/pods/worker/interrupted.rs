@@ -1,0 +1,61 @@
+//! Records the containers that the agent has stopped in order to replace them, for example after a failed probe.
+//!
+//! Such a container has not completed its work, even if it exits with 0. The runtime does not show that, so a new agent reads it from
+//! the pod's folder.
+
+use crate::pods::observed::{Observed, uid};
+use crate::pods::plan::is_restarted_by_spec;
+use crate::records;
+use crate::volumes::pod_folder;
+use k8s_openapi::api::core::v1::Pod;
+use node_cri::ContainerStatus;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+const FILE: &str = "interrupted.json";
+
+pub(super) struct Interrupted {
+    /// `None` on simulated nodes, and if the pod restarts its app containers after any exit code.
+    file: Option<PathBuf>,
+    /// The ID of the stopped run, by the name of the container.
+    ids: BTreeMap<String, String>,
+}
+
+impl Interrupted {
+    /// `root` is the agent's folder, which a simulated node does not have.
+    pub(super) fn load(root: Option<&Path>, pod: &Pod) -> Self {
+        let can_complete =
+            pod.spec.iter().any(|spec| spec.containers.iter().any(|one| !is_restarted_by_spec(spec, one, 0)));
+        let file = root.filter(|_| can_complete).map(|root| pod_folder(root, uid(pod)).join(FILE));
+        Self { ids: file.as_deref().and_then(records::read).unwrap_or_default(), file }
+    }
+
+    /// Must be called before the container is stopped.
+    pub(super) fn add(&mut self, container: &ContainerStatus) {
+        if self.ids.insert(container.name.clone(), container.id.clone()).as_ref() != Some(&container.id) {
+            self.save();
+        }
+    }
+
+    /// The names of the containers whose newest run is recorded.
+    pub(super) fn names(&self, observed: &Observed) -> BTreeSet<String> {
+        let is_newest = |name: &str, id: &str| observed.newest(name).is_some_and(|newest| newest.id == id);
+        self.ids.iter().filter(|(name, id)| is_newest(name, id)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Keeps only the containers in `names`.
+    pub(super) fn retain(&mut self, names: &BTreeSet<String>) {
+        let count = self.ids.len();
+        self.ids.retain(|name, _| names.contains(name));
+        if self.ids.len() < count {
+            self.save();
+        }
+    }
+
+    /// A full disk must not prevent the stop of a container, so an error is only logged.
+    fn save(&self) {
+        if let Some(Err(error)) = self.file.as_deref().map(|file| records::write(file, &self.ids)) {
+            tracing::warn!(error, "failed to record the stopped containers of a pod");
+        }
+    }
+}
