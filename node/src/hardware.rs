@@ -119,6 +119,7 @@ impl Hardware {
         config: &mut ContainerConfig,
     ) -> Result<(), String> {
         config.cdi_devices.extend(self.dra.cdi_devices(pod, container)?);
+        self.free_init_memory(pod, container);
         let assignment = self.assignment(pod, container);
         for (name, allocation) in &assignment.devices {
             self.plugins.pre_start(name, allocation).await?;
@@ -133,6 +134,17 @@ impl Hardware {
         self.records.remove(uid)?;
         self.changed.notify_one();
         Ok(())
+    }
+
+    /// Frees the memory of a pod's init containers if `starting` is one of its app containers.
+    fn free_init_memory(&self, pod: &Pod, starting: &Container) {
+        let is_app = || pod.spec.iter().flat_map(|spec| &spec.containers).any(|one| one.name == starting.name);
+        let record = self.records.get(uid(pod)).filter(|_| is_app());
+        if let Some(smaller) = record.and_then(|record| memory_policy::without_init_containers(pod, &record))
+            && let Err(error) = self.records.set(uid(pod), smaller)
+        {
+            tracing::warn!(pod = pod.metadata.name, error, "failed to free the memory of init containers");
+        }
     }
 
     fn assignment(&self, pod: &Pod, container: &Container) -> Assignment {

@@ -16,6 +16,7 @@ use super::topology::{Mask, mask_of, pool_hints};
 use crate::pods::observed::{containers, uid};
 use crate::pods::roster::Roster;
 use crate::pods::unsupported::Rejection;
+use crate::tasks::blocking_in_place;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +49,7 @@ struct ReservationGuard<'a> {
 
 impl Drop for ReservationGuard<'_> {
     fn drop(&mut self) {
-        self.reservations.lock().remove(self.uid);
+        blocking_in_place(|| self.reservations.lock().remove(self.uid));
     }
 }
 
@@ -107,7 +108,8 @@ impl Hardware {
             if index > 0 {
                 tokio::task::yield_now().await;
             }
-            let nodes = self.reserve(pod, group, &mut supply, &mut assignments)?;
+            // A group of thousands of containers can take seconds, and other admissions wait for its lock.
+            let nodes = blocking_in_place(|| self.reserve(pod, group, &mut supply, &mut assignments))?;
             for &(container, is_plain_init) in group {
                 let counts = Demand::of_container(&self.settings, &supply.resources, pod, container).devices;
                 let devices = allocate_devices(counts, nodes, is_plain_init, &mut supply).await?;

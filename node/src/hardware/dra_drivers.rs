@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,6 +35,8 @@ pub(super) struct Driver {
     name: String,
     socket: PathBuf,
     service: &'static str,
+    /// False if it has not accepted a connection at the last check.
+    is_listening: AtomicBool,
 }
 
 pub(super) struct Drivers {
@@ -90,7 +93,7 @@ impl Drivers {
         let service = SERVICES.into_iter().find(|known| services.iter().any(|service| service == known));
         let service =
             service.ok_or_else(|| format!("none of the services {services:?} is supported, only {SERVICES:?}"))?;
-        let driver = Arc::new(Driver { name: name.to_owned(), socket, service });
+        let driver = Arc::new(Driver { name: name.to_owned(), socket, service, is_listening: AtomicBool::new(true) });
         self.mark_seen(name, Instant::now());
         let mut registered = self.registered.lock();
         registered.retain(|one| one.strong_count() > 0);
@@ -98,9 +101,11 @@ impl Drivers {
         Ok(driver)
     }
 
-    /// Of two drivers with one name, as during an upgrade, the newer one counts.
+    /// Of two drivers with one name, as during an upgrade, the newer one counts, unless only the older one is listening.
     pub(super) fn get(&self, name: &str) -> Result<Arc<Driver>, String> {
-        let driver = self.all().into_iter().rfind(|driver| driver.name == name);
+        let instances = self.all().into_iter().filter(|driver| driver.name == name);
+        // Of equal elements, `max_by_key` returns the last one.
+        let driver = instances.max_by_key(|driver| driver.is_listening.load(Ordering::Relaxed));
         driver.ok_or_else(|| format!("DRA driver {name} is not registered"))
     }
 
@@ -114,7 +119,9 @@ impl Drivers {
     /// A driver that has crashed leaves its socket behind, so it counts as present only if it accepts a connection.
     pub(super) async fn delete_abandoned_slices(&self, now: Instant) {
         for driver in self.all() {
-            if rpc::is_listening(&driver.socket).await {
+            let is_listening = rpc::is_listening(&driver.socket).await;
+            driver.is_listening.store(is_listening, Ordering::Relaxed);
+            if is_listening {
                 self.mark_seen(&driver.name, now);
             }
         }

@@ -4,8 +4,9 @@
 //! groups that are in use never overlap.
 
 use super::admission::unexpected;
-use super::assignment::Assignment;
+use super::assignment::{Assignment, Assignments};
 use super::cpu_policy::is_guaranteed;
+use super::demand::in_order;
 use super::topology::{Hint, Mask, hints, mask_of};
 use crate::pods::resources::{self, Size};
 use crate::pods::unsupported::Rejection;
@@ -83,6 +84,23 @@ impl MemoryPolicy {
         *groups.used.entry(group).or_default() += block.bytes;
         Ok(block)
     }
+}
+
+/// The record of a pod whose init containers have ended, without their memory. `None` if they have none.
+pub(super) fn without_init_containers(pod: &Pod, record: &Assignments) -> Option<Assignments> {
+    let ordered = in_order(pod);
+    let has_memory = |container: &Container| record.get(&container.name).is_some_and(|one| one.memory.is_some());
+    if !ordered.iter().any(|(container, is_plain_init)| *is_plain_init && has_memory(container)) {
+        return None;
+    }
+    let mut record = record.clone();
+    for (container, is_plain_init) in ordered {
+        let Some(assignment) = record.get_mut(&container.name) else { continue };
+        // The other containers now also count the bytes that they had reused.
+        let whole = |block| Block { bytes: bound_bytes(pod, container), ..block };
+        assignment.memory = assignment.memory.filter(|_| !is_plain_init).map(whole);
+    }
+    Some(record)
 }
 
 /// The bytes of a container that are bound to NUMA nodes. A container with huge pages is not bound, since those are not counted

@@ -208,6 +208,19 @@ async fn the_slices_of_a_driver_are_deleted_once_when_it_has_been_gone_for_a_whi
     assert!(deleted().len() == 2 && deleted()[1].ends_with("spec.driver=d.io"), "{:?}", deleted());
 }
 
+#[tokio::test]
+async fn the_older_instance_of_a_driver_is_used_if_the_newer_one_has_crashed() {
+    let (root, services) = (tempfile::tempdir().unwrap(), ["v1.DRAPlugin".to_owned()]);
+    let (drivers, _server) = (Drivers::new(FakeApi::new([]).client(), root.path(), "n1"), driver(root.path()));
+    let crashed = root.path().join("crashed.sock");
+    drop(std::os::unix::net::UnixListener::bind(&crashed).unwrap());
+    let older = drivers.register("d.io", &services, root.path().join("plugins_registry/dra.sock")).unwrap();
+    let newer = drivers.register("d.io", &services, crashed).unwrap();
+    assert!(Arc::ptr_eq(&drivers.get("d.io").unwrap(), &newer));
+    drivers.delete_abandoned_slices(Instant::now()).await;
+    assert!(Arc::ptr_eq(&drivers.get("d.io").unwrap(), &older));
+}
+
 /// After a restore, the scheduler can allocate a device again that a running pod still has.
 #[tokio::test]
 async fn a_device_of_a_running_pod_is_prepared_for_another_claim_only_if_it_may_be_shared() {
