@@ -42,7 +42,7 @@ const WORKERS: usize = 5;
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
 pub fn start(context: &Context) {
-    let queue = Queue::new("horizontalpodautoscaler");
+    let queue = Queue::with_backoff_max("horizontalpodautoscaler", SYNC_PERIOD);
     let keys = queue.clone();
     context.informers.autoscalers.on_change(move |delta| {
         if !matches!(delta, Delta::Applied { old: Some(old), new } if old.spec == new.spec) {

@@ -371,3 +371,17 @@ fn a_long_selector_is_truncated_in_a_condition() {
     report.set(ACTIVE, false, ("AmbiguousSelector", &"x".repeat(64_000)));
     assert_eq!(report.status.conditions.unwrap()[0].message.as_ref().unwrap().len(), 4096);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_autoscaler_is_retried_in_its_period_after_many_errors() {
+    let server = api_client::testing::Server::default();
+    server.fail_requests(Some(500));
+    let context = context(&server.client());
+    super::controller::start(&context);
+    let spec = json!({"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "maxReplicas": 9});
+    context.informers.autoscalers.apply(typed(json!({"metadata": {"name": "h", "namespace": "a"}, "spec": spec})));
+    for minute in 0..20 {
+        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        assert!(!server.requests().is_empty(), "minute {minute}");
+    }
+}

@@ -102,8 +102,10 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
     if plan.create.is_empty() && plan.delete.is_empty() && observed.rolling().is_some() {
         let count = places.values().filter(|place| place.fit == Fit::Yes).count();
         let count = i32::try_from(count).unwrap_or(i32::MAX);
+        // At least one pod may be unavailable, unless no node fits: nothing would replace it.
+        let unavailable = observed.max_unavailable(count).max(usize::from(count > 0));
         match observed.max_surge(count) {
-            0 => replace(observed, &places, observed.max_unavailable(count).max(1), &mut plan),
+            0 => replace(observed, &places, unavailable, &mut plan),
             surge => replace_with_surge(observed, &places, surge, usize::try_from(count).unwrap_or(0), &mut plan),
         }
     }

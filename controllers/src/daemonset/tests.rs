@@ -315,3 +315,10 @@ async fn a_set_creates_no_pod_that_it_would_release() {
     assert!(!server.writes().iter().any(|write| write.ends_with("/pods")));
     assert!(outcome.unwrap_err().to_string().contains("selector"));
 }
+
+#[test]
+fn an_update_that_no_node_tolerates_keeps_the_pods_if_its_limits_are_percentages() {
+    for strategy in [rolling(json!(0), json!("10%")), rolling(json!("10%"), json!(0))] {
+        check(strategy, &["n1 a:NoSchedule"], &["p1 n1 ready"], "create [] delete [] ended []");
+    }
+}
