@@ -1,6 +1,6 @@
 //! Watches nodes and their Leases, writes conditions and taints, and evicts pods.
 
-use super::plan::{self, Eviction, Planned};
+use super::plan::{self, Eviction, Planned, SeenTaints};
 use super::zones::Zones;
 use crate::objects::{charge_comparison, is_terminating, name, uid};
 use crate::{Context, pods};
@@ -8,7 +8,7 @@ use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
@@ -40,7 +40,9 @@ pub fn start(context: &Context) {
         marked: Mutex::default(),
         evicted: Mutex::default(),
         planned: Mutex::default(),
+        taints: Mutex::default(),
         zones: Mutex::default(),
+        began: (Timestamp::now(), Instant::now()),
     });
     let queue: Queue<Key> = Queue::with_backoff_max("node-lifecycle", MONITOR_PERIOD);
     let (keys, own) = (queue.clone(), Arc::clone(&controller));
@@ -51,6 +53,7 @@ pub fn start(context: &Context) {
             own.marked.lock().remove(&key.name);
             own.evicted.lock().remove(&key.name);
             own.planned.lock().remove(&key.name);
+            own.taints.lock().remove(&key.name);
         }
         if let Delta::Applied { old: Some(old), new } = delta
             && plan::has_reported_since(old, new)
@@ -88,7 +91,11 @@ struct Controller {
     evicted: PodsByNode<Timestamp>,
     /// Uids of the pods that will be evicted later, by node.
     planned: PodsByNode<Planned>,
+    /// The `NoExecute` taints by node.
+    taints: Mutex<HashMap<String, SeenTaints>>,
     zones: Mutex<Zones>,
+    /// The start of the controller. Tolerations are timed from here, so that a step of the wall clock does not end them.
+    began: (Timestamp, Instant),
 }
 
 impl Controller {
@@ -134,7 +141,7 @@ impl Controller {
             nodes.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
             return Ok(Next::After(MONITOR_PERIOD));
         }
-        let due = self.evict(&node, now).await?;
+        let due = self.evict(&node, self.began.0 + self.began.1.elapsed()).await?;
         marking.map(|()| Next::After(due.map_or(MONITOR_PERIOD, |due| due.min(MONITOR_PERIOD))))
     }
 
@@ -153,11 +160,9 @@ impl Controller {
     async fn evict(&self, node: &Node, now: Timestamp) -> Result<Option<Duration>, kube::Error> {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let own = name(&node.metadata);
+        let taints = &self.date_taints(own, taints, now);
         // Most nodes have no `NoExecute` taint, and nothing to cancel.
-        if !taints.iter().any(|taint| taint.effect == "NoExecute")
-            && !self.evicted.lock().contains_key(own)
-            && !self.planned.lock().contains_key(own)
-        {
+        if taints.is_empty() && !self.evicted.lock().contains_key(own) && !self.planned.lock().contains_key(own) {
             return Ok(None);
         }
         let pods = self.pods_on(own);
@@ -194,7 +199,7 @@ impl Controller {
             }
             let message = format!("Marking for deletion Pod {namespace}/{}", name(&pod.metadata));
             self.evictions.event(pod.as_ref(), Level::Normal, "TaintManagerEviction", message);
-            if let Err(error) = self.mark_and_delete(&pod, now).await {
+            if let Err(error) = self.mark_and_delete(&pod, Timestamp::now()).await {
                 // The eviction stays planned, so the toleration does not start again. The next attempt posts the event again.
                 self.evicted.lock().entry(name(&node.metadata).to_owned()).or_default().remove(uid(&pod.metadata));
                 outcome = Err(error);
@@ -203,6 +208,17 @@ impl Controller {
             }
         }
         outcome.map(|()| next)
+    }
+
+    /// See [`SeenTaints::update`].
+    fn date_taints(&self, node: &str, taints: &[Taint], now: Timestamp) -> Vec<Taint> {
+        let mut by_node = self.taints.lock();
+        let mut seen = by_node.remove(node).unwrap_or_default();
+        let dated = seen.update(taints, now);
+        if !dated.is_empty() {
+            by_node.insert(node.to_owned(), seen);
+        }
+        dated
     }
 
     /// Cancels the later eviction of a pod. Returns false if none was planned.
@@ -271,7 +287,9 @@ mod tests {
             marked: Mutex::default(),
             evicted: Mutex::default(),
             planned: Mutex::default(),
+            taints: Mutex::default(),
             zones: Mutex::default(),
+            began: (Timestamp::now(), Instant::now()),
         }
     }
 
@@ -282,6 +300,17 @@ mod tests {
         let context = testing::context(&server.client());
         context.informers.pods.apply(typed(server.get(POD).unwrap()));
         (server, controller_with(context))
+    }
+
+    #[tokio::test]
+    async fn taints_that_replace_each_other_do_not_postpone_an_eviction() {
+        let (_server, controller) = with_tolerating_pod();
+        for (second, key, left) in [(1000, "a", Some(300)), (1200, "b", Some(100)), (1300, "a", None)] {
+            let taint = json!({"key": key, "effect": "NoExecute"});
+            let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}}));
+            let due = controller.evict(&node, Timestamp::from_second(second).unwrap()).await.unwrap();
+            assert_eq!(due, left.map(Duration::from_secs));
+        }
     }
 
     #[tokio::test]
@@ -306,6 +335,42 @@ mod tests {
         for (second, left) in [(1000, Some(300)), (1200, Some(100)), (1300, None)] {
             let due = controller.evict(&node, Timestamp::from_second(second).unwrap()).await.unwrap();
             assert_eq!((due, server.get(POD).is_some()), (left.map(Duration::from_secs), left.is_some()));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_second_taint_is_tolerated_from_its_own_start() {
+        let spec = json!({"nodeName": "n", "tolerations": [
+            {"key": "long", "operator": "Exists", "tolerationSeconds": 3600},
+            {"key": "short", "operator": "Exists", "tolerationSeconds": 300},
+        ]});
+        let context = testing::context(&Server::default().client());
+        context.informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "a"}, "spec": spec})));
+        let controller = controller_with(context);
+        for (second, keys, left) in
+            [(1000, "long", 3600), (1600, "long short", 300), (1700, "long", 2900), (1800, "long short", 300)]
+        {
+            let taints = Vec::from_iter(keys.split(' ').map(|key| json!({"key": key, "effect": "NoExecute"})));
+            let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": taints}}));
+            let due = controller.evict(&node, Timestamp::from_second(second).unwrap()).await.unwrap();
+            assert_eq!(due, Some(Duration::from_secs(left)), "{second}");
+        }
+    }
+
+    /// The wall clock stands still while the paused clock advances.
+    #[tokio::test(start_paused = true)]
+    async fn a_toleration_depends_neither_on_the_wall_clock_nor_on_the_time_of_the_taint() {
+        let (server, controller) = with_tolerating_pod();
+        let taint = json!({"key": "x", "effect": "NoExecute", "timeAdded": "2999-01-01T00:00:00Z"});
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let node: Node = typed(json!({"metadata": {"name": "n"}, "spec": {"taints": [taint]}, "status": status}));
+        let key = Key::of(&node);
+        controller.context.informers.nodes.apply(node);
+        for (seconds, exists) in [(0, true), (298, true), (3, false)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            controller.heartbeats.lock().insert("n".to_owned(), Instant::now());
+            controller.reconcile(&key).await.unwrap();
+            assert_eq!(server.get(POD).is_some(), exists, "{seconds}");
         }
     }
 

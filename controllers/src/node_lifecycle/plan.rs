@@ -5,7 +5,7 @@ use api_client::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// Taint of a node that reports that it is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -153,20 +153,44 @@ pub enum Eviction {
     In(i64),
 }
 
+/// The times at which the `NoExecute` taints of a node were first seen, by key and `timeAdded`.
+#[derive(Debug, Default)]
+pub(super) struct SeenTaints(BTreeMap<(String, Option<Time>), Timestamp>);
+
+impl SeenTaints {
+    /// Returns the taints that evict, each with the time at which it was first seen in place of its own. `kubectl taint` sets no time,
+    /// and that of an earlier leader can be from a wrong clock.
+    pub(super) fn update(&mut self, taints: &[Taint], now: Timestamp) -> Vec<Taint> {
+        let earlier = std::mem::take(&mut self.0);
+        let dated = evicting(taints).map(|taint| {
+            let key = (taint.key.clone(), taint.time_added.clone());
+            let seen = earlier.get(&key).copied().unwrap_or(now);
+            self.0.insert(key, seen);
+            Taint { time_added: Some(Time(seen)), ..taint.clone() }
+        });
+        dated.collect()
+    }
+}
+
+fn evicting(taints: &[Taint]) -> impl Iterator<Item = &Taint> {
+    taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX)
+}
+
 /// Determines when the `NoExecute` taints of its node evict a pod. `seen` is the time at which the pod was first seen with them.
+/// The controller passes the taints of `SeenTaints`, whose times are those at which they were first seen.
 pub fn eviction(pod: &Pod, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Eviction {
     if is_terminating(&pod.metadata) {
         return Eviction::Never;
     }
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut soonest = None;
-    for taint in taints.iter().filter(|taint| taint.effect == "NoExecute").take(EVICTING_TAINTS_MAX) {
+    for taint in evicting(taints) {
         // As in kube-controller-manager, only the first matching toleration counts.
         let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {
             return Eviction::In(0);
         };
         let Some(seconds) = toleration.toleration_seconds else { continue };
-        // `kubectl taint` sets no time. After a restore or an outage, an old taint can be on a node that has recovered.
+        // A pod can be newer than the taint.
         let added = taint.time_added.as_ref().map_or(seen, |time| time.0.max(seen));
         let left = (added.as_second() - now.as_second()).saturating_add(seconds.max(0)).max(0);
         soonest = Some(soonest.map_or(left, |soonest: i64| soonest.min(left)));
@@ -184,13 +208,14 @@ pub(super) struct Planned {
 }
 
 impl Planned {
-    /// As [`eviction`], but the eviction is not postponed while the node is not ready. Otherwise a node that alternates between
-    /// the taints [`NOT_READY`] and [`UNREACHABLE`] would keep its pods for ever, because each new taint has a new time.
+    /// As [`eviction`], but the eviction is not postponed while the node is not ready or has a newer taint. Otherwise a node that
+    /// alternates between two taints would keep its pods for ever, because each new taint has a new time.
     pub(super) fn eviction(self, pod: &Pod, taints: &[Taint], now: Timestamp) -> Eviction {
         let is_node_failure =
             |taint: &Taint| taint.effect == "NoExecute" && (taint.key == NOT_READY || taint.key == UNREACHABLE);
+        let is_newer = |taint: &Taint| taint.time_added.as_ref().is_some_and(|time| time.0 > self.seen);
         match eviction(pod, taints, self.seen, now) {
-            Eviction::In(seconds) if taints.iter().any(is_node_failure) => {
+            Eviction::In(seconds) if taints.iter().any(|taint| is_node_failure(taint) || is_newer(taint)) => {
                 Eviction::In(seconds.min(self.due_seconds.saturating_sub(now.as_second()).max(0)))
             }
             other => other,
