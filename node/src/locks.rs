@@ -1,4 +1,4 @@
-//! One asynchronous lock for each name. Locks that are neither held nor awaited are removed from time to time.
+//! One asynchronous lock for each name. The value of a lock lasts only while the lock is held or awaited.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -6,18 +6,18 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 #[derive(Default)]
-pub(crate) struct Locks(Mutex<Table>);
+pub(crate) struct Locks<T = ()>(Mutex<Table<T>>);
 
 #[derive(Default)]
-struct Table {
-    by_name: BTreeMap<String, Weak<AsyncMutex<()>>>,
+struct Table<T> {
+    by_name: BTreeMap<String, Weak<AsyncMutex<T>>>,
     /// A scan for unused locks is followed by one call without a scan for each lock that it kept. So the average cost of scans per
     /// call is constant, and the table at most doubles between two of them.
     calls_until_scan: usize,
 }
 
-impl Locks {
-    pub(crate) fn lock(&self, name: String) -> impl Future<Output = OwnedMutexGuard<()>> + use<> {
+impl<T: Default> Locks<T> {
+    pub(crate) fn lock(&self, name: String) -> impl Future<Output = OwnedMutexGuard<T>> + use<T> {
         let mut table = self.0.lock();
         if table.calls_until_scan == 0 {
             table.by_name.retain(|_, lock| lock.strong_count() > 0);
@@ -38,7 +38,7 @@ mod tests {
 
     #[tokio::test]
     async fn unused_locks_are_removed_without_a_scan_at_each_call() {
-        let (locks, mut held, mut scans) = (Locks::default(), Vec::new(), 0);
+        let (locks, mut held, mut scans) = (Locks::<()>::default(), Vec::new(), 0);
         for number in 0..1_000 {
             drop(locks.lock("unused".to_owned()).await);
             held.push(locks.lock(number.to_string()).await);

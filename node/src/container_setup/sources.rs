@@ -1,13 +1,17 @@
 //! Fetches the ConfigMaps and secrets that a pod refers to, and returns their data by name.
 
+use crate::locks::Locks;
 use crate::slots::{Slot, Slots};
 use api_client::key::escape;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::ListParams;
 use kube::{Api, Client, Resource};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
@@ -76,7 +80,21 @@ pub struct Fetcher {
     client: Client,
     slots: Slots,
     /// Limits concurrent lists of services.
-    lists: Slots,
+    lists: Arc<Slots>,
+    /// The number of lists of services that have begun.
+    lists_begun: AtomicU64,
+    /// By namespace, while pods wait for a list.
+    last_lists: Locks<LastList>,
+}
+
+/// The newest list of the services of a namespace.
+#[derive(Default)]
+struct LastList {
+    /// From 1 on; 0 if there is none.
+    number: u64,
+    /// Polled by the pod that holds the lock. `None` when `services` has its result.
+    running: Option<BoxFuture<'static, Result<Vec<Service>, FetchError>>>,
+    services: Vec<Service>,
 }
 
 /// The fetched objects; `None` for those that do not exist.
@@ -92,7 +110,13 @@ pub struct Sources {
 
 impl Fetcher {
     pub fn new(client: Client) -> Self {
-        Self { client, slots: Slots::new(SLOTS), lists: Slots::new(SLOTS) }
+        Self {
+            client,
+            slots: Slots::new(SLOTS),
+            lists: Arc::new(Slots::new(SLOTS)),
+            lists_begun: AtomicU64::new(0),
+            last_lists: Locks::default(),
+        }
     }
 
     /// Fetches the `wanted` objects of a namespace.
@@ -147,36 +171,62 @@ impl Fetcher {
     /// # Errors
     /// A request to the API server failed, or the services have more ports than an environment can contain.
     pub async fn services(&self, namespace: &str, links: bool) -> Result<Vec<Service>, FetchError> {
-        let services_in = |namespace| kube::core::Request::new(Service::url_path(&(), Some(namespace)));
         let request =
             services_in("default").get("kubernetes", &Default::default()).map_err(kube::Error::BuildRequest)?;
         let mut found = match self.client.request(request).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => Vec::new(),
             service => vec![ServiceAddress::into_service(service?)],
         };
-        if !links {
-            return Ok(found);
-        }
-        let _slot = self.lists.acquire(namespace).await;
-        let mut ports = 0;
-        let mut next = Some(ListParams::default().limit(SERVICES_PAGE));
-        while let Some(page) = next {
-            let request = services_in(namespace).list(&page).map_err(kube::Error::BuildRequest)?;
-            let keep = |service: ServiceAddress| {
-                ports += service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
-                if ports <= SERVICE_PORTS_MAX {
-                    found.push(service.into_service());
-                }
-            };
-            let list = api_client::lists::for_each(&self.client, request, keep).await;
-            if ports > SERVICE_PORTS_MAX {
-                return Err(FetchError::TooManyPorts);
-            }
-            let token = list?.continue_.filter(|token| !token.is_empty());
-            next = token.map(|token| page.continue_token(&token));
+        if links {
+            found.extend(self.shared_list(namespace).await?);
         }
         Ok(found)
     }
+
+    /// Returns a list that has begun after this call. Pods that wait share one, and continue it if the first of them times out.
+    /// Otherwise the wait of many pods would use up their time limits, and no list would ever be completed.
+    async fn shared_list(&self, namespace: &str) -> Result<Vec<Service>, FetchError> {
+        let begun_before = self.lists_begun.load(Ordering::SeqCst);
+        let mut last = self.last_lists.lock(namespace.to_owned()).await;
+        if last.number <= begun_before {
+            let number = self.lists_begun.fetch_add(1, Ordering::SeqCst) + 1;
+            let list = list_services(self.client.clone(), Arc::clone(&self.lists), namespace.to_owned());
+            *last = LastList { number, running: Some(Box::pin(list)), services: Vec::new() };
+        }
+        if let Some(running) = &mut last.running {
+            let outcome = running.await;
+            // After an error, the next pod begins another list.
+            let number = std::mem::take(&mut *last).number;
+            *last = LastList { number, running: None, services: outcome? };
+        }
+        Ok(last.services.clone())
+    }
+}
+
+async fn list_services(client: Client, slots: Arc<Slots>, namespace: String) -> Result<Vec<Service>, FetchError> {
+    let _slot = slots.acquire(&namespace).await;
+    let (mut found, mut ports) = (Vec::new(), 0);
+    let mut next = Some(ListParams::default().limit(SERVICES_PAGE));
+    while let Some(page) = next {
+        let request = services_in(&namespace).list(&page).map_err(kube::Error::BuildRequest)?;
+        let keep = |service: ServiceAddress| {
+            ports += service.spec.as_ref().and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
+            if ports <= SERVICE_PORTS_MAX {
+                found.push(service.into_service());
+            }
+        };
+        let list = api_client::lists::for_each(&client, request, keep).await;
+        if ports > SERVICE_PORTS_MAX {
+            return Err(FetchError::TooManyPorts);
+        }
+        let token = list?.continue_.filter(|token| !token.is_empty());
+        next = token.map(|token| page.continue_token(&token));
+    }
+    Ok(found)
+}
+
+fn services_in(namespace: &str) -> kube::core::Request {
+    kube::core::Request::new(Service::url_path(&(), Some(namespace)))
 }
 
 impl Sources {
@@ -350,6 +400,46 @@ mod tests {
         let mut slow = Box::pin(futures::future::join_all((0..SLOTS).map(|_| fetcher.services("a", true))));
         assert!(tokio::time::timeout(limit, &mut slow).await.is_err());
         tokio::time::timeout(limit, fetcher.services("b", true)).await.expect("a slot is free").unwrap();
+    }
+
+    /// A list takes a second. Its only service is named after the number of the list.
+    fn slow_fetcher() -> Fetcher {
+        let lists = Arc::new(AtomicU64::new(0));
+        let respond = move |request: Request<kube::client::Body>| {
+            let lists = Arc::clone(&lists);
+            async move {
+                let mut body = json!({"metadata": {}});
+                if request.uri().path().ends_with("/services") {
+                    let number = lists.fetch_add(1, Ordering::Relaxed);
+                    body["items"] = json!([{"metadata": {"name": number.to_string()}}]);
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                Ok::<_, Infallible>(Response::new(Body::from(body.to_string())))
+            }
+        };
+        Fetcher::new(Client::new(tower::service_fn(respond), "default"))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_list_of_services_continues_if_the_pod_that_began_it_gives_up() {
+        let fetcher = slow_fetcher();
+        let within = async |milliseconds| {
+            tokio::time::timeout(Duration::from_millis(milliseconds), fetcher.services("a", true)).await
+        };
+        // The second pod begins a list after 100 ms, when the others wait already.
+        let found = futures::future::join_all([100, 500, 900, 1300].map(within)).await;
+        assert_eq!(Vec::from_iter(found.iter().map(Result::is_ok)), [false, false, false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_pods_share_a_list_of_services_that_began_after_their_request() {
+        let fetcher = slow_fetcher();
+        let list_at = async |milliseconds| {
+            tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+            fetcher.services("a", true).await.unwrap().pop().unwrap().metadata.name.unwrap()
+        };
+        let found = futures::future::join_all([0, 300, 600, 900, 1200, 1500, 9000].map(list_at)).await;
+        assert_eq!(found, ["0", "1", "1", "1", "2", "2", "3"]);
     }
 
     #[tokio::test]
