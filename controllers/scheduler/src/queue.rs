@@ -282,6 +282,7 @@ impl SchedulingQueue {
     /// Retries a pod that has lost its nominated node, without waiting for an event.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         if self.is_in_flight(uid) {
+            // `reject` then retries it after a delay.
             self.stop_keeping_events(uid);
         } else if matches!(self.pods.get(uid), Some((_, Stage::Unschedulable(_))))
             && let Some(queued) = self.take(uid)

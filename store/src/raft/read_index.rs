@@ -80,7 +80,7 @@ impl ReadIndexRequester {
     }
 
     async fn request(&self) -> Result<u64, Error> {
-        // A round trip may take 40% of this.
+        // A heartbeat times out after 40% of this (see `settings`), so five round trips fit into 2.5 election timeouts.
         let election_timeout = self.leadership.election_timeout();
         if let Some(leader) = self.leadership.leader() {
             // The request takes one round trip, the leader's current round up to two, and its next round two more.

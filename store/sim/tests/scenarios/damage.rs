@@ -42,7 +42,7 @@ async fn a_read_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         running.member.suspend();
         cluster.network.heal();
-        // The repair must not end before the next request to the leader.
+        // The request to the leader is lost. Its retry would succeed if the member were repaired by then.
         cluster.network.slow_down_method(Method::Snapshot, TIMEOUT);
     };
     let (response, ()) = tokio::join!(read, found);
@@ -147,7 +147,7 @@ async fn a_backup_fails_if_the_damage_is_found_while_it_waits_for_the_leader() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         running.member.suspend();
         cluster.network.heal();
-        // The repair must not end before the next request to the leader.
+        // The request to the leader is lost. Its retry would succeed if the member were repaired by then.
         cluster.network.slow_down_method(Method::Snapshot, TIMEOUT);
     };
     let (saved, ()) = tokio::join!(save, found);

@@ -70,3 +70,21 @@ async fn a_distant_follower_of_a_busy_leader_serves_linearizable_reads() {
         () = reads_at_follower => {}
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_does_not_wait_for_the_response_of_a_replaced_leader() {
+    let cluster = new_cluster(3, 20);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    let old = leader(&cluster).await;
+    put(&cluster, old, "value").await.unwrap();
+    for other in [(old + 1) % 3, (old + 2) % 3] {
+        cluster.network.cut(id(&cluster, old), id(&cluster, other));
+        cluster.network.cut(id(&cluster, other), id(&cluster, old));
+    }
+    let began = Instant::now();
+    term(&cluster, (old + 1) % 3).await;
+    // The request to the old leader would time out after 2.5 s of simulated time.
+    assert!(began.elapsed() < Duration::from_millis(2_500), "{:?}", began.elapsed());
+}
