@@ -24,6 +24,7 @@ impl Call<'_> {
         if meta::name(&eviction) != self.name() {
             return Err(Status::bad_request("name in URL does not match name in Eviction object"));
         }
+        self.registry().check_eviction_by_node(self.kind, &self.registry_cx(options.dry_run), self.name()).await?;
         let mut cx = self.admit_body(&mut eviction, options.dry_run).await?;
         let wanted = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
         if wanted[UNSAFE_DELETION] == true {

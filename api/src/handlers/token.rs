@@ -46,6 +46,7 @@ impl Call<'_> {
             value::set(&mut request, &["metadata", "namespace"], namespace);
             value::set_default(&mut request, &["spec", "expirationSeconds"], SECONDS_DEFAULT);
             dynamic.mutate(&mut request).await?;
+            admission::check_token(self.registry(), &cx, name, &request).await?;
         }
         let account = self.look_up("serviceaccounts", name).await?;
         check_account_uid(&request, name, account.uid())?;

@@ -29,11 +29,7 @@ impl Registry {
     /// An error, such as the deadline, can leave the budget reduced and the condition set. The disruption controller reverts both.
     pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
         for attempt in 1.. {
-            let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
-            let stored = stored.map_err(|error| kind.status(&error, name))?;
-            self.wait_to_parse(cx.user, &stored).await;
-            cx.deadline.check()?;
-            let pod = Pod::admit(kind, cx, stored)?;
+            let pod = self.pod_to_evict(kind, cx, name).await?;
             if pod.state == State::Running {
                 return self.evict_guarded(kind, cx, name, &pod, options).await;
             }
@@ -45,6 +41,25 @@ impl Registry {
             }
         }
         Err(Status::conflict_modified(kind.resource(), name))
+    }
+
+    /// Rejects the eviction of another node's pod. This precedes webhooks, which can act on an eviction that is denied later.
+    ///
+    /// # Errors
+    /// The user is a node, and the pod is missing or not its own.
+    pub async fn check_eviction_by_node(&self, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<(), Status> {
+        if cx.user.node_name().is_some() {
+            self.pod_to_evict(kind, cx, name).await?;
+        }
+        Ok(())
+    }
+
+    async fn pod_to_evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<Pod, Status> {
+        let stored = kind.store()?.get(kind.scope(cx.namespace), name, ReadRevision::Consistent).await;
+        let stored = stored.map_err(|error| kind.status(&error, name))?;
+        self.wait_to_parse(cx.user, &stored).await;
+        cx.deadline.check()?;
+        Pod::admit(kind, cx, stored)
     }
 
     /// Evicts a running pod, after its budget has been reduced. An unhealthy pod may not count.

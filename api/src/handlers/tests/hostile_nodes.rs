@@ -1,6 +1,8 @@
-//! Writes of a compromised node that must not block the later writes of controllers and administrators.
+//! Writes of a compromised node that must not block the later writes of controllers and administrators, or get past NodeRestriction
+//! with the help of a webhook.
 
 use super::size_reserve::longest_padding;
+use super::webhooks::{backend, hook};
 use super::{Server, pod};
 use crate::auth::UserInfo;
 use serde_json::{Value, json};
@@ -85,4 +87,31 @@ async fn a_node_leaves_a_part_of_the_limit_for_a_decoded_pod_to_controllers() {
     assert_eq!(set_status(&server, &path, nearly_full.clone()).await, 413);
     server.user = admin;
     assert_eq!(set_status(&server, &path, nearly_full).await, 200);
+}
+
+/// Webhooks for evictions can have side effects, such as the migration of a virtual machine.
+#[tokio::test]
+async fn webhooks_see_the_evictions_of_a_node_only_for_its_own_pods() {
+    let ((mut server, admin), backend) = (start_as_node().await, backend().await);
+    server.user = admin;
+    server.hooks("mutating", &[hook(&backend, "allow", "pods/eviction")]).await;
+    for (node, code, calls) in [("system:node:other", 403, 0), ("system:node:n", 201, 1)] {
+        server.user = Arc::new(UserInfo::new(node, ["system:nodes"]));
+        server.post(&format!("{PODS}/p/eviction"), &json!({"metadata": {"name": "p"}})).await.expect(code);
+        assert_eq!(backend.take().len(), calls, "{node}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_gets_no_token_that_a_webhook_has_detached_from_its_pod() {
+    let ((mut server, admin), backend) = (start_as_node().await, backend().await);
+    let uid = server.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["uid"].clone();
+    let request = json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid}}});
+    let node = Arc::clone(&server.user);
+    for (name, code) in [("allow", 201), ("unbind", 403)] {
+        server.user = Arc::clone(&admin);
+        server.hooks("mutating", &[hook(&backend, name, "serviceaccounts/token")]).await;
+        server.user = Arc::clone(&node);
+        server.post("/api/v1/namespaces/default/serviceaccounts/default/token", &request).await.expect(code);
+    }
 }

@@ -66,6 +66,7 @@ pub(super) async fn backend() -> testing::Server {
                 let [path, value] = ["path", "value"].map(|key| metadata["annotations"][key].as_str().unwrap());
                 add(path, serde_json::from_str(value).unwrap())
             }
+            "/unbind" => add("/spec", json!({})),
             "/mistype" => add("/data", json!(1)),
             _ => json!({}),
         };
