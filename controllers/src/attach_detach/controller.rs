@@ -48,6 +48,7 @@ pub fn start(context: &Context) {
     informers.attachments.on_change(move |delta| {
         if let Delta::Deleted(attachment) = delta {
             own.unneeded.lock().remove(uid(&attachment.metadata));
+            own.known_volumes.lock().remove(uid(&attachment.metadata));
         }
         keys.add(Key::new("", &delta.object().spec.node_name));
     });
@@ -65,6 +66,8 @@ pub(super) struct Controller {
     writes: Writes<VolumeAttachment>,
     /// Time since which no pod needs an attachment, by its uid.
     unneeded: Mutex<HashMap<String, Instant>>,
+    /// The volume of each attachment, by its uid. The PersistentVolume can be deleted before the attachment.
+    known_volumes: Mutex<HashMap<String, Volume>>,
     /// By the unique name of the volume.
     uncertain: Mutex<HashMap<String, Uncertain>>,
 }
@@ -104,6 +107,7 @@ impl Controller {
             informers: Arc::clone(&context.informers),
             writes: Writes::new(&context.informers.attachments),
             unneeded: Mutex::default(),
+            known_volumes: Mutex::default(),
             uncertain: Mutex::default(),
         }
     }
@@ -129,6 +133,7 @@ impl Controller {
         let (mut attached, mut detach) = (BTreeSet::new(), Vec::new());
         for attachment in self.informers.attachments.index().on_node(&key.name) {
             let Some(volume) = self.volume_of(&attachment) else { continue };
+            self.known_volumes.lock().insert(uid(&attachment.metadata).to_owned(), volume.clone());
             let users = volumes.remove(&volume.unique_name());
             if is_terminating(&attachment.metadata) {
                 continue;
@@ -279,12 +284,10 @@ impl Controller {
 
     /// `None` for an attachment that another client has created.
     fn volume_of(&self, attachment: &VolumeAttachment) -> Option<Volume> {
-        let volume = self
-            .informers
-            .volumes
-            .index()
-            .get(&Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?))?;
-        Volume::of(&volume).filter(|volume| volume.has(attachment))
+        let key = Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?);
+        let stored = self.informers.volumes.index().get(&key).and_then(|volume| Volume::of(&volume));
+        let known = || self.known_volumes.lock().get(uid(&attachment.metadata)).cloned();
+        stored.or_else(known).filter(|volume| volume.has(attachment))
     }
 
     fn report_result(&self, attachment: &VolumeAttachment, Volume { name, .. }: &Volume, pods: &[Arc<Pod>]) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 /// Longest wait for a node that is not ready to unmount a volume (kube-controller-manager: `ReconcilerMaxWaitForUnmountDuration`).
 pub(super) const UNMOUNT_WAIT_MAX: Duration = Duration::from_secs(6 * 60);
 
+#[derive(Clone)]
 pub(super) struct Volume {
     /// Name of the PersistentVolume.
     pub(super) name: String,

@@ -176,3 +176,20 @@ async fn a_node_that_is_out_of_service_cannot_keep_its_volumes_by_changing_its_s
     controller.reconcile(&Key::new("", "c")).await.unwrap();
     assert!(server.get(&path).is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_attachment_is_deleted_although_its_volume_was_deleted_during_the_wait() {
+    let server = Server::default();
+    let context = context(&server.client());
+    let (informers, controller) = (&context.informers, Controller::new(&context));
+    let volume = typed(json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "b", "volumeHandle": "a"}}}));
+    informers.attachments.apply(Volume::of(&volume).unwrap().attachment("c"));
+    informers.volumes.apply(volume);
+    // The node `c` is deleted.
+    controller.reconcile(&Key::new("", "c")).await.unwrap();
+    assert!(server.writes().is_empty());
+    informers.volumes.delete(&Key::new("", "v"));
+    tokio::time::advance(UNMOUNT_WAIT_MAX).await;
+    controller.reconcile(&Key::new("", "c")).await.unwrap();
+    assert_eq!(server.writes(), [format!("DELETE {ATTACHMENTS}/{ON_C}")]);
+}
