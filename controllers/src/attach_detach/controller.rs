@@ -14,7 +14,7 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ pub fn start(context: &Context) {
     informers.attachments.on_change(move |delta| {
         if let Delta::Deleted(attachment) = delta {
             own.unneeded.lock().remove(uid(&attachment.metadata));
-            own.known_volumes.lock().remove(uid(&attachment.metadata));
+            own.known.lock().remove(uid(&attachment.metadata));
         }
         keys.add(Key::new("", &delta.object().spec.node_name));
     });
@@ -66,10 +66,16 @@ pub(super) struct Controller {
     writes: Writes<VolumeAttachment>,
     /// Time since which no pod needs an attachment, by its uid.
     unneeded: Mutex<HashMap<String, Instant>>,
-    /// The volume of each attachment, by its uid. The PersistentVolume can be deleted before the attachment.
-    known_volumes: Mutex<HashMap<String, Volume>>,
+    /// By the uid of an attachment. Its PersistentVolume and its claim can be deleted before it.
+    known: Mutex<HashMap<String, Known>>,
     /// By the unique name of the volume.
     uncertain: Mutex<HashMap<String, Uncertain>>,
+}
+
+/// The volume of an attachment, and the uids of the pods that used it at the last sync.
+struct Known {
+    volume: Volume,
+    users: HashSet<String>,
 }
 
 /// An attachment that may exist although its creation failed. It keeps an exclusive volume from other nodes.
@@ -84,6 +90,8 @@ struct Uncertain {
 struct Needed {
     /// Volumes with their pods, by unique name.
     volumes: BTreeMap<String, (Volume, Vec<Arc<Pod>>)>,
+    /// The uids of the pods that have not ended.
+    active_pods: HashSet<String>,
     has_unbound_claims: bool,
 }
 
@@ -107,7 +115,7 @@ impl Controller {
             informers: Arc::clone(&context.informers),
             writes: Writes::new(&context.informers.attachments),
             unneeded: Mutex::default(),
-            known_volumes: Mutex::default(),
+            known: Mutex::default(),
             uncertain: Mutex::default(),
         }
     }
@@ -126,19 +134,18 @@ impl Controller {
         if !self.writes.are_seen(&ALL) {
             return Ok(Next::Retry);
         }
-        let Needed { mut volumes, has_unbound_claims: mut waits } = self.needed(&key.name);
+        let Needed { mut volumes, active_pods, has_unbound_claims: mut waits } = self.needed(&key.name);
         let reported =
             node.iter().flat_map(|node| &node.status).flat_map(|status| status.volumes_attached.iter().flatten());
         let reported: BTreeSet<String> = reported.map(|volume| volume.name.clone()).collect();
         let (mut attached, mut detach) = (BTreeSet::new(), Vec::new());
         for attachment in self.informers.attachments.index().on_node(&key.name) {
             let Some(volume) = self.volume_of(&attachment) else { continue };
-            self.known_volumes.lock().insert(uid(&attachment.metadata).to_owned(), volume.clone());
-            let users = volumes.remove(&volume.unique_name());
+            let pods = volumes.remove(&volume.unique_name()).map(|(_, pods)| pods).unwrap_or_default();
             if is_terminating(&attachment.metadata) {
                 continue;
             }
-            if let Some((_, pods)) = users {
+            if self.update_users(&attachment, &volume, &pods, &active_pods) {
                 self.unneeded.lock().remove(uid(&attachment.metadata));
                 if !reported.contains(&volume.unique_name()) {
                     self.report_result(&attachment, &volume, &pods);
@@ -247,6 +254,7 @@ impl Controller {
     fn needed(&self, node: &str) -> Needed {
         let (mut needed, informers) = (Needed::default(), &self.informers);
         for pod in informers.pods.index().on_node(node).iter().filter(|pod| !is_finished(pod)) {
+            needed.active_pods.insert(uid(&pod.metadata).to_owned());
             for own in distinct_claims(pod) {
                 let claim = informers
                     .claims
@@ -273,6 +281,22 @@ impl Controller {
         needed
     }
 
+    /// Records the pods that need an attachment, and keeps the earlier ones that are still `active`. Returns true if it has any.
+    fn update_users(
+        &self,
+        attachment: &VolumeAttachment,
+        volume: &Volume,
+        pods: &[Arc<Pod>],
+        active: &HashSet<String>,
+    ) -> bool {
+        let mut all = self.known.lock();
+        let new = || Known { volume: volume.clone(), users: HashSet::new() };
+        let users = &mut all.entry(uid(&attachment.metadata).to_owned()).or_insert_with(new).users;
+        users.retain(|user| active.contains(user));
+        users.extend(pods.iter().map(|pod| uid(&pod.metadata).to_owned()));
+        !users.is_empty()
+    }
+
     fn holders(&self) -> Holders {
         let mut holders = Holders::default();
         for attachment in self.informers.attachments.index().list() {
@@ -286,8 +310,8 @@ impl Controller {
     fn volume_of(&self, attachment: &VolumeAttachment) -> Option<Volume> {
         let key = Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?);
         let stored = self.informers.volumes.index().get(&key).and_then(|volume| Volume::of(&volume));
-        let known = || self.known_volumes.lock().get(uid(&attachment.metadata)).cloned();
-        stored.or_else(known).filter(|volume| volume.has(attachment))
+        let known = || self.known.lock().get(uid(&attachment.metadata)).map(|known| known.volume.clone());
+        stored.filter(|volume| volume.has(attachment)).or_else(known)
     }
 
     fn report_result(&self, attachment: &VolumeAttachment, Volume { name, .. }: &Volume, pods: &[Arc<Pod>]) {

@@ -178,18 +178,38 @@ async fn a_node_that_is_out_of_service_cannot_keep_its_volumes_by_changing_its_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_attachment_is_deleted_although_its_volume_was_deleted_during_the_wait() {
-    let server = Server::default();
-    let context = context(&server.client());
-    let (informers, controller) = (&context.informers, Controller::new(&context));
-    let volume = typed(json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "b", "volumeHandle": "a"}}}));
-    informers.attachments.apply(Volume::of(&volume).unwrap().attachment("c"));
-    informers.volumes.apply(volume);
-    // The node `c` is deleted.
-    controller.reconcile(&Key::new("", "c")).await.unwrap();
-    assert!(server.writes().is_empty());
-    informers.volumes.delete(&Key::new("", "v"));
-    tokio::time::advance(UNMOUNT_WAIT_MAX).await;
-    controller.reconcile(&Key::new("", "c")).await.unwrap();
-    assert_eq!(server.writes(), [format!("DELETE {ATTACHMENTS}/{ON_C}")]);
+async fn an_attachment_whose_volume_is_gone_is_deleted_after_its_pod() {
+    for is_replaced in [false, true] {
+        let server = Server::default();
+        let context = context(&server.client());
+        let (informers, controller) = (&context.informers, Controller::new(&context));
+        let volume = |handle: &str| -> PersistentVolume {
+            let csi = json!({"driver": "b", "volumeHandle": handle});
+            typed(
+                json!({"metadata": {"name": "v"}, "spec": {"csi": csi, "claimRef": {"namespace": "n", "name": "data"}}}),
+            )
+        };
+        informers.attachments.apply(Volume::of(&volume("a")).unwrap().attachment("c"));
+        informers.volumes.apply(volume("a"));
+        let metadata =
+            json!({"name": "data", "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+        informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": "v"}})));
+        let spec = json!({"nodeName": "c", "volumes": [{"name": "x", "persistentVolumeClaim": {"claimName": "data"}}]});
+        informers.pods.apply(typed(json!({"metadata": {"name": "p", "namespace": "n", "uid": "p"}, "spec": spec})));
+        // The node `c` is deleted, so only the wait protects its attachments.
+        let writes_after_wait = async || {
+            controller.reconcile(&Key::new("", "c")).await.unwrap();
+            tokio::time::advance(UNMOUNT_WAIT_MAX).await;
+            controller.reconcile(&Key::new("", "c")).await.unwrap();
+            server.writes()
+        };
+        assert!(writes_after_wait().await.is_empty());
+        informers.volumes.delete(&Key::new("", "v"));
+        if is_replaced {
+            informers.volumes.apply(volume("other"));
+        }
+        assert!(writes_after_wait().await.is_empty(), "the pod still uses the disk");
+        informers.pods.delete(&Key::new("n", "p"));
+        assert_eq!(writes_after_wait().await, [format!("DELETE {ATTACHMENTS}/{ON_C}")]);
+    }
 }

@@ -91,7 +91,7 @@ struct Controller {
     evicted: PodsByNode<Timestamp>,
     /// Uids of the pods that will be evicted later, by node.
     planned: PodsByNode<Planned>,
-    /// The `NoExecute` taints by node.
+    /// Times at which the `NoExecute` taints were first seen, by node.
     taints: Mutex<HashMap<String, SeenTaints>>,
     zones: Mutex<Zones>,
     /// The start of the controller. Tolerations are timed from here, so that a step of the wall clock does not end them.

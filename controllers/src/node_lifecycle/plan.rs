@@ -158,8 +158,8 @@ pub enum Eviction {
 pub(super) struct SeenTaints(BTreeMap<(String, Option<Time>), Timestamp>);
 
 impl SeenTaints {
-    /// Returns the taints that evict, each with the time at which it was first seen in place of its own. `kubectl taint` sets no time,
-    /// and that of an earlier leader can be from a wrong clock.
+    /// Returns the `NoExecute` taints with `timeAdded` replaced by the time at which each was first seen. `kubectl taint` sets no
+    /// `timeAdded`, and an earlier leader may have had a wrong clock.
     pub(super) fn update(&mut self, taints: &[Taint], now: Timestamp) -> Vec<Taint> {
         let earlier = std::mem::take(&mut self.0);
         let dated = evicting(taints).map(|taint| {

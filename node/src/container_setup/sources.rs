@@ -83,14 +83,14 @@ pub struct Fetcher {
     lists: Arc<Slots>,
     /// The number of lists of services that have begun.
     lists_begun: AtomicU64,
-    /// By namespace, while pods wait for a list.
+    /// The newest list of each namespace, kept only while pods wait for it.
     last_lists: Locks<LastList>,
 }
 
 /// The newest list of the services of a namespace.
 #[derive(Default)]
 struct LastList {
-    /// From 1 on; 0 if there is none.
+    /// The value of `lists_begun` when this list had begun; 0 if there is no list.
     number: u64,
     /// Polled by the pod that holds the lock. `None` when `services` has its result.
     running: Option<BoxFuture<'static, Result<Vec<Service>, FetchError>>>,

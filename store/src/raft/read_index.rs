@@ -80,10 +80,10 @@ impl ReadIndexRequester {
     }
 
     async fn request(&self) -> Result<u64, Error> {
-        // A heartbeat times out after 40% of this (see `settings`), so five round trips fit into 2.5 election timeouts.
         let election_timeout = self.leadership.election_timeout();
         if let Some(leader) = self.leadership.leader() {
             // The request takes one round trip, the leader's current round up to two, and its next round two more.
+            // A round trip may take 40% of the election timeout, which is the timeout of a heartbeat (see `settings`).
             let limit = (election_timeout * 5 / 2).clamp(ROUND_TIMEOUT_MIN, ROUND_TIMEOUT_MAX);
             // The vote must be read now, after the reads have arrived: it proves that this member had elected no other leader by then.
             let request = forward::request_read_index(&*self.transport, &leader, self.log.vote(), limit);
