@@ -105,6 +105,10 @@ pub(crate) async fn create(
             if has(Plugin::RuntimeClass) {
                 runtime_class::create(registry, kind, object).await?;
             }
+            // The labels that the class has added to the node selector must be allowed too.
+            if has(Plugin::PodNodeSelector) && object["spec"]["runtimeClassName"].is_string() {
+                node_selector::create(registry, kind, cx, object).await?;
+            }
             topology_labels::create(registry, object).await?;
         }
         ("", "nodes") => {

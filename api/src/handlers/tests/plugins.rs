@@ -261,3 +261,15 @@ async fn ephemeral_containers_always_pull_their_images() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_selector_of_a_runtime_class_must_be_allowed_in_the_namespace() {
+    let allowed = json!({"podNodeSelectorPluginConfig": {"default": "pool=shared"}});
+    let server =
+        server_with("PodNodeSelector", "", json!([{"name": "PodNodeSelector", "configuration": allowed}])).await;
+    for (pool, code) in [("gpu", 403), ("shared", 201)] {
+        let class = json!({"metadata": {"name": pool}, "handler": "h", "scheduling": {"nodeSelector": {"pool": pool}}});
+        server.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.expect(201);
+        server.post(PODS, &pod_with("runtimeClassName", json!(pool))).await.expect(code);
+    }
+}
