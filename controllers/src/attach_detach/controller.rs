@@ -311,7 +311,8 @@ impl Controller {
         let key = Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?);
         let stored = self.informers.volumes.index().get(&key).and_then(|volume| Volume::of(&volume));
         let known = || self.known.lock().get(uid(&attachment.metadata)).map(|known| known.volume.clone());
-        stored.filter(|volume| volume.has(attachment)).or_else(known)
+        // If the name now belongs to another disk, the attacher would detach that one.
+        stored.or_else(known).filter(|volume| volume.has(attachment))
     }
 
     fn report_result(&self, attachment: &VolumeAttachment, Volume { name, .. }: &Volume, pods: &[Arc<Pod>]) {

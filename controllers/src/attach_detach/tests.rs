@@ -210,6 +210,7 @@ async fn an_attachment_whose_volume_is_gone_is_deleted_after_its_pod() {
         }
         assert!(writes_after_wait().await.is_empty(), "the pod still uses the disk");
         informers.pods.delete(&Key::new("n", "p"));
-        assert_eq!(writes_after_wait().await, [format!("DELETE {ATTACHMENTS}/{ON_C}")]);
+        let deletion = (!is_replaced).then(|| format!("DELETE {ATTACHMENTS}/{ON_C}"));
+        assert_eq!(writes_after_wait().await, Vec::from_iter(deletion));
     }
 }
