@@ -306,7 +306,8 @@ impl Controller {
         holders
     }
 
-    /// `None` for an attachment that another client has created.
+    /// `None` for an attachment that another client has created, and if its PersistentVolume was replaced, or is gone and not
+    /// in `known`.
     fn volume_of(&self, attachment: &VolumeAttachment) -> Option<Volume> {
         let key = Key::new("", attachment.spec.source.persistent_volume_name.as_ref()?);
         let stored = self.informers.volumes.index().get(&key).and_then(|volume| Volume::of(&volume));

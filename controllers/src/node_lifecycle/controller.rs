@@ -157,10 +157,11 @@ impl Controller {
     }
 
     /// Evicts all pods whose time has come, also after an error. Returns the time until the next eviction.
+    /// `now` is counted from `began`, and can differ from the wall clock.
     async fn evict(&self, node: &Node, now: Timestamp) -> Result<Option<Duration>, kube::Error> {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         let own = name(&node.metadata);
-        let taints = &self.date_taints(own, taints, now);
+        let taints = &self.taints_as_seen(own, taints, now);
         // Most nodes have no `NoExecute` taint, and nothing to cancel.
         if taints.is_empty() && !self.evicted.lock().contains_key(own) && !self.planned.lock().contains_key(own) {
             return Ok(None);
@@ -210,8 +211,8 @@ impl Controller {
         outcome.map(|()| next)
     }
 
-    /// See [`SeenTaints::update`].
-    fn date_taints(&self, node: &str, taints: &[Taint], now: Timestamp) -> Vec<Taint> {
+    /// The `NoExecute` taints of a node, with `timeAdded` set to the time at which this controller first saw each.
+    fn taints_as_seen(&self, node: &str, taints: &[Taint], now: Timestamp) -> Vec<Taint> {
         let mut by_node = self.taints.lock();
         let mut seen = by_node.remove(node).unwrap_or_default();
         let dated = seen.update(taints, now);
