@@ -1,5 +1,5 @@
-//! Calls between members over gRPC. Heartbeats and votes, entries, snapshots, and forwarded requests of clients have separate
-//! connections, so that a large message delays none of the other kinds.
+//! Calls between members over gRPC. Heartbeats and votes, entries, snapshots, forwarded writes, and requests for reads and leases
+//! have separate connections, so that a large message delays none of the other kinds.
 
 mod moved;
 
@@ -33,6 +33,7 @@ enum Lane {
     Entries,
     Snapshot,
     Clients,
+    ReadsAndLeases,
 }
 
 /// The outcome of an attempt to connect, which all waiting calls share.
@@ -148,12 +149,8 @@ impl Transport for GrpcTransport {
             Method::Append => Lane::Entries,
             Method::Vote | Method::PreVote | Method::TransferLeader | Method::Greet | Method::Space => Lane::Liveness,
             Method::Snapshot | Method::Compare => Lane::Snapshot,
-            Method::Propose
-            | Method::ReadIndex
-            | Method::Lease
-            | Method::Describe
-            | Method::Members
-            | Method::ChangeMembers => Lane::Clients,
+            Method::Propose | Method::Describe | Method::Members | Method::ChangeMembers => Lane::Clients,
+            Method::ReadIndex | Method::Lease => Lane::ReadsAndLeases,
         };
         let envelope = Envelope {
             cluster_id: self.identity.cluster_id,

@@ -29,8 +29,7 @@ use crate::probe::{Bug, planted};
 
 /// Reads that wait for a read index in the queue. Further ones wait for a free slot.
 pub(crate) const WAITING_READS_MAX: usize = 16_384;
-/// Bounds of the timeout of a request to the leader, and of the leader's heartbeats to a quorum. A read checks its own deadline only
-/// between such attempts.
+/// Bounds of the timeout of a request to the leader, and of the leader's heartbeats to a quorum.
 const ROUND_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const ROUND_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 

@@ -88,3 +88,19 @@ async fn a_read_does_not_wait_for_the_response_of_a_replaced_leader() {
     // The request to the old leader would time out after 2.5 s of simulated time.
     assert!(began.elapsed() < Duration::from_millis(2_500), "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_fails_at_its_deadline_while_its_request_to_the_leader_hangs() {
+    let cluster = new_cluster(3, 21);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    let leading = leader(&cluster).await;
+    put(&cluster, leading, "value").await.unwrap();
+    cluster.network.slow_down_method(Method::ReadIndex, TIMEOUT);
+    let running = cluster.running((leading + 1) % 3).unwrap();
+    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+    let began = Instant::now();
+    assert_eq!(call(&running, running.store.range(request)).await.unwrap_err(), store_client::Error::TIMEOUT);
+    assert!(began.elapsed() < Duration::from_millis(7_100), "{:?}", began.elapsed());
+}

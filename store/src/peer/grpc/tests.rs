@@ -38,20 +38,37 @@ async fn forward(listener: TcpListener, server: std::net::SocketAddr, cut: watch
     }
 }
 
-/// As after a power failure, or when a firewall forgets the connection: no packet returns, not even a reset.
-#[tokio::test]
-async fn a_connection_that_goes_silent_is_replaced() {
-    let supervisor = Supervisor::new();
+/// Starts a member behind [`forward`]. Returns it, the switch that cuts its connections, and the task of the proxy.
+async fn member_behind_proxy(supervisor: &Supervisor) -> (Target, watch::Sender<bool>, JoinSet<()>) {
     let listeners = bind(&["http://127.0.0.1:0".to_owned()]).await.unwrap();
     let server = listeners[0].local_addr().unwrap();
     let handler: SharedHandler = Arc::new(Echo);
-    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, &supervisor).unwrap();
+    serve_peers(listeners, None, Identity { cluster_id: 1, member_id: 2 }, &handler, supervisor).unwrap();
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = Target { id: 2, urls: vec![format!("http://{}", proxy.local_addr().unwrap())] };
     let (cut, is_cut) = watch::channel(false);
     let mut background = JoinSet::new();
     background.spawn(forward(proxy, server, is_cut));
+    (target, cut, background)
+}
 
+#[tokio::test]
+async fn reads_and_leases_do_not_wait_for_the_connection_of_forwarded_writes() {
+    let supervisor = Supervisor::new();
+    let (target, cut, _proxy) = member_behind_proxy(&supervisor).await;
+    let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
+    let call = |method| transport.call(&target, method, Bytes::new(), TIMEOUT);
+    call(Method::Propose).await.unwrap();
+    cut.send_replace(true);
+    let (read, lease) = tokio::join!(call(Method::ReadIndex), call(Method::Lease));
+    assert!(read.is_ok() && lease.is_ok(), "{read:?}, {lease:?}");
+}
+
+/// As after a power failure, or when a firewall forgets the connection: no packet returns, not even a reset.
+#[tokio::test]
+async fn a_connection_that_goes_silent_is_replaced() {
+    let supervisor = Supervisor::new();
+    let (target, cut, _proxy) = member_behind_proxy(&supervisor).await;
     let transport = GrpcTransport::new(Identity { cluster_id: 1, member_id: 1 }, None);
     let call = || transport.call(&target, Method::Describe, Bytes::from_static(b"hello"), CALL_TIMEOUT);
     let started = Instant::now();

@@ -2,7 +2,6 @@
 
 use store_client::Error;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::{LEADER_POLL, REQUEST_TIMEOUT, Replica};
 use crate::probe::{Bug, planted};
@@ -16,17 +15,19 @@ impl Replica {
         if self.leadership.is_alone_and_ready() || planted(Bug::ReadWithoutLeader) {
             return Ok(());
         }
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        tokio::time::timeout(REQUEST_TIMEOUT, self.apply_read_index()).await.map_err(|_| Error::TIMEOUT)?
+    }
+
+    /// Retries until a leader confirms an index, and waits until that is applied.
+    async fn apply_read_index(&self) -> Result<(), Error> {
         loop {
             match self.read_index().await {
-                // The usual case needs no timer.
                 Ok(index) if self.state.applied().is_some_and(|applied| applied.index >= index) => return Ok(()),
                 Ok(index) => {
-                    let applied = tokio::time::timeout_at(deadline, self.state.wait_applied(index)).await;
-                    return applied.map_err(|_| Error::TIMEOUT);
+                    self.state.wait_applied(index).await;
+                    return Ok(());
                 }
                 Err(error) if error == Error::STOPPED => return Err(error),
-                Err(_) if Instant::now() >= deadline => return Err(Error::TIMEOUT),
                 Err(_) => tokio::time::sleep(LEADER_POLL).await,
             }
         }
