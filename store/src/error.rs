@@ -50,6 +50,12 @@ pub enum StartError {
         .0.display()
     )]
     Damaged(PathBuf),
+    /// A reset would create an empty cluster.
+    #[error(
+        "this member has never received the data of its cluster, so a reset would create an empty one; reset another member, \
+         restore a backup, or empty this data directory to begin again"
+    )]
+    NoData,
     /// The random ids that belong to the log are lost.
     #[error(
         "{} was lost, and with it the ids of this member; put back a copy of it, replace this member if there are others, or run \

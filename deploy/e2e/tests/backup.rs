@@ -207,3 +207,26 @@ async fn a_restore_warns_if_no_quorum_confirmed_the_backup() -> Result<()> {
         Ok(std::fs::remove_dir_all(data_dir)?)
     })
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_without_keys_or_a_quorum_replaces_no_complete_one() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (backup, incomplete) = (folder.path().join("backup"), folder.path().join("backup.incomplete"));
+    let mut server = Server::start(0).await?;
+    server.restart_after(|data_dir| {
+        let save = || raftsman(&["backup", "save"], &[&backup, Path::new("--data-dir"), data_dir]);
+        succeeds(&save()?)?;
+        succeeds(&save()?)?;
+        let complete = std::fs::read(&backup)?;
+        for lost in ["pki/service-account.key", "store/wal"] {
+            let (path, moved) = (data_dir.join(lost), data_dir.join("moved"));
+            std::fs::rename(&path, &moved)?;
+            ensure!(!save()?.status.success(), "success without {lost}");
+            ensure!(std::fs::read(&backup)? == complete, "the backup was replaced without {lost}");
+            std::fs::remove_file(&incomplete)?;
+            std::fs::remove_dir_all(&path).ok();
+            std::fs::rename(&moved, &path)?;
+        }
+        Ok(std::fs::remove_dir_all(data_dir)?)
+    })
+}

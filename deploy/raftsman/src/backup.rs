@@ -13,7 +13,7 @@ use crate::version::Output;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
-use store::backup::{Archive, AttachedFile};
+use store::backup::{Archive, AttachedFile, Manifest};
 pub(crate) use target::Target;
 
 /// The settings of a server's last start, in its data directory; part of a backup.
@@ -79,9 +79,17 @@ impl Save {
 }
 
 pub(crate) fn warn_if_unconfirmed(archive: &Archive) {
-    if archive.manifest().is_some_and(|manifest| !manifest.is_complete) {
-        eprintln!("warning: no quorum confirmed this backup: the newest writes may be missing");
+    if let Err(error) = check_confirmed(archive) {
+        eprintln!("warning: {error}");
     }
+}
+
+fn check_confirmed(archive: &Archive) -> Result<()> {
+    archive.manifest().and_then(Manifest::defect).map_or(Ok(()), |defect| bail!(defect))
+}
+
+fn check_keys(archive: &Archive) -> Result<()> {
+    attached::check(&archive.files()?)
 }
 
 pub(crate) fn warn_if_keys_are_lacking(files: &[AttachedFile]) {
@@ -90,7 +98,8 @@ pub(crate) fn warn_if_keys_are_lacking(files: &[AttachedFile]) {
     }
 }
 
-/// Writes a backup of a running or stopped server, and opens it.
+/// Writes a backup of a running or stopped server, and opens it. If `file` has a better backup, the new one is saved as
+/// `FILE.incomplete`, and the result is an error.
 pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     if data_dir.join(crate::server::etcd::FOLDER).exists() {
         bail!("the state of this server is in etcd (--etcd-servers), and not in {}", data_dir.display());
@@ -102,8 +111,25 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     }
     // Verify the file on disk, not the stream.
     let archive = Archive::open(target.part()).context("the backup that was written cannot be used")?;
+    if let Err(error) = check_not_worse(&archive, file) {
+        let other = file.with_added_extension("incomplete");
+        target.commit_as(other.clone())?;
+        bail!("kept the earlier backup {}, and saved the new one as {}: {error}", file.display(), other.display());
+    }
     target.commit()?;
     Ok(archive)
+}
+
+/// Fails if the new backup has a defect that the one in `file` does not have.
+fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
+    for check in [check_confirmed, check_keys] {
+        if let Err(error) = check(new)
+            && Archive::open(file).is_ok_and(|old| check(&old).is_ok())
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// A backup of a data directory that no process uses.
@@ -160,9 +186,7 @@ impl Verify {
                 println!("files     {}", if files.is_empty() { "none".to_owned() } else { files.join(" ") });
             }
         }
-        if manifest.is_some_and(|manifest| !manifest.is_complete) {
-            bail!("no quorum confirmed this backup: the newest writes may be missing");
-        }
+        check_confirmed(&archive)?;
         has_keys
     }
 }

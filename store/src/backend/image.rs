@@ -3,10 +3,11 @@
 //! Every entry is one atomic batch with its revision, so any moment shows a whole revision.
 
 use std::io;
-use store_mvcc::{LeaseRecord, Meta, Revision};
+use store_mvcc::{Alarms, LeaseRecord, Meta, Revision};
 use store_types::version;
 
-use super::columns::{CLUSTER_VERSION_ROW, Column, REVISIONS_ROW};
+use super::columns::{ALARMS_ROW, CLUSTER_VERSION_ROW, Column, REVISIONS_ROW};
+use super::restore::decode_alarms;
 use super::{Generation, Snapshot, invalid};
 use crate::raft::codec;
 
@@ -34,6 +35,11 @@ impl Image<'_> {
     pub(crate) fn cluster_version(&self) -> io::Result<u8> {
         let row = self.snapshot.get(Column::Meta, CLUSTER_VERSION_ROW)?;
         row.map_or(Ok(version::OLDEST), |row| Ok(codec::decode(&row)?))
+    }
+
+    pub(crate) fn alarms(&self) -> io::Result<Alarms> {
+        let row = self.snapshot.get(Column::Meta, ALARMS_ROW)?;
+        row.map_or(Ok(Alarms::default()), |row| decode_alarms(&row))
     }
 
     /// All leases by id.

@@ -46,8 +46,7 @@ impl Generation {
             Ok(true)
         })?;
         if let Some(row) = database.get(Column::Meta, ALARMS_ROW)? {
-            let row = Bytes::copy_from_slice(&row);
-            restore.alarms(Alarms::restore(codec::decode_in::<Vec<AlarmMember>>(&row)?));
+            restore.alarms(decode_alarms(&row)?);
         }
         if let Some(row) = database.get(Column::Meta, CLUSTER_VERSION_ROW)? {
             let version: u8 = codec::decode(&row)?;
@@ -114,6 +113,10 @@ impl Generation {
         let membership = row(MEMBERSHIP_ROW)?.map(|row| decode_stored_membership(&row)).transpose()?;
         Ok((last, membership.unwrap_or_default()))
     }
+}
+
+pub(super) fn decode_alarms(row: &[u8]) -> io::Result<Alarms> {
+    Ok(Alarms::restore(codec::decode_in::<Vec<AlarmMember>>(&Bytes::copy_from_slice(row))?))
 }
 
 #[cfg(test)]

@@ -29,9 +29,22 @@ pub struct Manifest {
     pub revision: i64,
     /// Version of what the state holds, see `store_types::version`.
     pub cluster_version: u8,
-    /// True if a quorum confirmed that the member had everything that was acknowledged before the backup began. Else
-    /// the newest writes may be missing.
+    /// True if a quorum confirmed that the member had everything that was acknowledged before the backup began, and
+    /// there was no CORRUPT alarm.
     pub is_complete: bool,
+    /// True if the members had different databases, so that this one may be wrong.
+    #[serde(default)]
+    pub has_corrupt_alarm: bool,
+}
+
+impl Manifest {
+    /// The reason why the backup is not complete, as a message for the operator.
+    pub fn defect(&self) -> Option<&'static str> {
+        if self.has_corrupt_alarm {
+            return Some("this backup was made during a CORRUPT alarm: its data may be wrong");
+        }
+        (!self.is_complete).then_some("no quorum confirmed this backup: the newest writes may be missing")
+    }
 }
 
 /// A file that belongs to the state, such as a key.

@@ -57,6 +57,7 @@ pub(super) fn save<W: Write>(
 
 impl Source<'_> {
     fn manifest(&self, image: &Image<'_>) -> io::Result<Manifest> {
+        let has_corrupt_alarm = !image.alarms()?.list(store_types::etcdserverpb::AlarmType::Corrupt).is_empty();
         Ok(Manifest {
             format: FORMAT,
             program_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -65,7 +66,8 @@ impl Source<'_> {
             member_id: format!("{:x}", self.identity.member_id),
             revision: image.meta()?.revision,
             cluster_version: image.cluster_version()?,
-            is_complete: self.is_complete,
+            is_complete: self.is_complete && !has_corrupt_alarm,
+            has_corrupt_alarm,
         })
     }
 

@@ -29,7 +29,7 @@ pub struct Survivor {
 /// is unknown which of them the lost members had confirmed. The old data is kept in a subdirectory.
 ///
 /// # Errors
-/// The directory is in use or damaged, or there is no space for a copy.
+/// The directory is in use, damaged or without data, or there is no space for a copy.
 pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
     reset(data_dir, Vec::new()).await
 }
@@ -40,6 +40,12 @@ async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor
     let (_lock, identity) = data_dir::claim_stopped(&data_dir)?;
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
+    if membership.nodes().next().is_none() {
+        tokio::task::spawn_blocking(move || recovered.close())
+            .await
+            .map_err(|error| failed(io::Error::other(error)))?;
+        return Err(StartError::NoData);
+    }
     let node = membership.get_node(&identity.member_id).cloned();
     let kept = tokio::task::spawn_blocking(move || -> io::Result<Survivor> {
         // The membership lacks this member if the log has its removal.

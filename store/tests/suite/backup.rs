@@ -297,6 +297,24 @@ async fn a_backup_of_a_stopped_member_applies_no_uncommitted_write() {
     assert_eq!((saved.manifest.revision, saved.manifest.is_complete), (acknowledged, false));
 }
 
+#[tokio::test]
+async fn a_backup_during_a_corrupt_alarm_is_not_complete() {
+    use pb::alarm_request::AlarmAction::{Activate, Deactivate};
+    let folder = tempfile::tempdir().unwrap();
+    let config = Config { listen_client_urls: vec!["http://127.0.0.1:0".into()], ..single(folder.path()) };
+    let member = start(config, &daemon::Supervisor::new()).await.unwrap();
+    let channel = connect(&member).await;
+    for action in [Activate, Deactivate, Activate] {
+        let request = pb::AlarmRequest { action: action as i32, member_id: 0, alarm: pb::AlarmType::Corrupt as i32 };
+        unary::<_, pb::AlarmResponse>(&channel, ALARM, request).await.unwrap();
+        let (_, saved) = member.backups().save(Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+        assert_eq!(saved.manifest.is_complete, action == Deactivate);
+    }
+    member.shut_down().await;
+    let (_, saved) = save_stopped(folder.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+    assert!(saved.manifest.defect().is_some_and(|defect| defect.contains("CORRUPT alarm")));
+}
+
 /// A reset that fails or is interrupted leaves this directory in place, and the member may return to its cluster with it.
 #[tokio::test]
 async fn a_reset_applies_no_uncommitted_write_to_the_old_data() {

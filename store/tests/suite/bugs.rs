@@ -26,7 +26,6 @@ async fn final_revision(cluster: &Cluster, index: usize) -> i64 {
 // proves: ST-40
 #[tokio::test]
 async fn bug_14571_a_member_with_a_snapshot_rejects_what_the_others_reject() {
-    const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
     let mut cluster = Cluster::start(|config| {
         config.catch_up_entries = 5;
         config.listen_client_urls = vec!["http://127.0.0.1:0".into()];

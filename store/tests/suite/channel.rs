@@ -12,6 +12,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
+pub(crate) const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 /// Metadata of requests that must fail at once if there is no leader.
 pub(crate) const REQUIRES_LEADER: (&str, &str) = ("hasleader", "true");
 

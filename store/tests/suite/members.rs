@@ -374,6 +374,16 @@ async fn stop_after_the_removal_of_the_leader() -> (Cluster, usize) {
 }
 
 #[tokio::test]
+async fn a_member_that_has_received_no_data_cannot_be_reset() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    let leader = cluster.leader().await;
+    let learner = cluster.add_learner_without_data(leader).await;
+    cluster.stop_member(learner).await;
+    let error = store::backup::keep_one_member(cluster.directory(learner)).await.unwrap_err();
+    assert!(error.to_string().starts_with("this member has never received"), "{error}");
+}
+
+#[tokio::test]
 async fn a_removed_member_keeps_its_name_in_a_reset() {
     let (cluster, removed) = stop_after_the_removal_of_the_leader().await;
     let survivor = store::backup::keep_one_member(cluster.directory(removed)).await.unwrap();

@@ -31,7 +31,6 @@ fn alarm(action: AlarmAction, member_id: u64) -> pb::AlarmRequest {
 // proves: ST-16
 #[tokio::test]
 async fn a_full_member_rejects_new_data_until_data_was_deleted_and_the_alarm_ended() {
-    const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
     let directory = tempfile::tempdir().unwrap();
     let mut config = single(directory.path());
     config.quota_bytes = QUOTA_BYTES;
@@ -71,7 +70,6 @@ async fn a_full_member_rejects_new_data_until_data_was_deleted_and_the_alarm_end
 // proves: ST-16
 #[tokio::test]
 async fn an_alarm_of_one_member_applies_to_all() {
-    const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
     let cluster = Cluster::start(|config| config.listen_client_urls = vec!["http://127.0.0.1:0".into()]).await;
     let follower = cluster.follower().await;
     let channel = connect(cluster.member(follower)).await;

@@ -331,6 +331,17 @@ impl Cluster {
         self.join(contact, false).await
     }
 
+    /// Adds and starts a learner that gets no entries and no snapshot.
+    pub(crate) async fn add_learner_without_data(&mut self, contact: usize) -> usize {
+        let index = self.new_slot();
+        let id = self.member(contact).members().add("", vec![peer_url(index)], false).await.unwrap();
+        for method in [Method::Append, Method::Snapshot] {
+            self.net.hold(method, Some(id), false, 0);
+        }
+        self.start_member(index).await;
+        index
+    }
+
     async fn join(&mut self, contact: usize, promote: bool) -> usize {
         let index = self.new_slot();
         self.member(contact).members().add("", vec![peer_url(index)], promote).await.unwrap();

@@ -149,6 +149,7 @@ impl Files {
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
     /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. A backup that lacks keys
     /// is a failure, too, because older ones may have their only copies. It has a name of its own, so it replaces none that has keys.
+    /// A backup during a CORRUPT alarm counts as unconfirmed.
     async fn add(&self, settings: &BackupConfig, source: &Source, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
@@ -172,9 +173,9 @@ impl Files {
             self.blocking(move |files| target.commit_as(files.failed(MISSING_KEYS))).await??;
             bail!("{}: {error}", self.failed(MISSING_KEYS).display());
         }
-        if !saved.manifest.is_complete {
+        if let Some(defect) = saved.manifest.defect() {
             self.blocking(move |files| target.commit_as(files.failed(UNCONFIRMED))).await??;
-            bail!("no quorum confirmed {}: the newest writes may be missing", self.failed(UNCONFIRMED).display());
+            bail!("{}: {defect}", self.failed(UNCONFIRMED).display());
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
