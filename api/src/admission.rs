@@ -43,7 +43,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 pub(crate) use namespace_lifecycle::create as check_namespace;
-pub(crate) use node_restriction::check_token;
+pub(crate) use node_restriction::{check_binding, check_token};
 pub(crate) use plugins::Plugin;
 pub use plugins::Plugins;
 pub(crate) use quota::{Charges, Quotas, charge};

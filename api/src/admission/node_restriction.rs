@@ -77,6 +77,14 @@ pub(super) async fn create(registry: &Registry, kind: &Kind, cx: &Cx<'_>, object
     }
 }
 
+/// Rejects a node's Binding. This precedes webhooks, which can act on a request that is denied later.
+pub(crate) fn check_binding(cx: &Cx<'_>, name: &str) -> Result<(), Status> {
+    match node_of(PODS, cx, name)? {
+        Some(_) => Err(Status::forbidden(PODS, name, unexpected_subresource("binding"))),
+        None => Ok(()),
+    }
+}
+
 /// Checks that an existing object belongs to the node, before any operation on it.
 pub(super) fn touch(kind: &Kind, cx: &Cx<'_>, operation: Operation, object: &Value) -> Result<(), Status> {
     let name = meta::name(object);
@@ -154,10 +162,12 @@ fn check_pod(node: &str, subresource: Option<&str>, operation: Operation, pod: &
         (None, Operation::Update) => {
             Err(format!("unexpected operation \"UPDATE\", node {quoted} can only create and delete mirror pods"))
         }
-        (Some(other), _) => {
-            Err(format!("unexpected pod subresource {}, only 'status' and 'eviction' are allowed", quote(other)))
-        }
+        (Some(other), _) => Err(unexpected_subresource(other)),
     }
+}
+
+fn unexpected_subresource(subresource: &str) -> String {
+    format!("unexpected pod subresource {}, only 'status' and 'eviction' are allowed", quote(subresource))
 }
 
 fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), String> {

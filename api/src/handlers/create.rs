@@ -63,6 +63,7 @@ impl Call<'_> {
         mut binding: Value,
         dry_run: bool,
     ) -> Result<Response<Body>, Status> {
+        admission::check_binding(&self.registry_cx(dry_run), name)?;
         let cx = self.admit_body(&mut binding, dry_run).await?;
         self.registry().bind(pods, &cx, name, &binding).await?;
         let mut status = Status::success(Details::default());

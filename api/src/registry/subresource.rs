@@ -104,6 +104,8 @@ impl Registry {
         }
         if node.is_empty() {
             errors.push(Error::required(&target.child("name"), ""));
+        } else {
+            crate::resources::check::subdomain(node, &target.child("name"), &mut errors);
         }
         if let Some(text) = errors.aggregate() {
             // kube-apiserver returns these validation errors as a server error.

@@ -115,3 +115,15 @@ async fn a_node_gets_no_token_that_a_webhook_has_detached_from_its_pod() {
         server.post("/api/v1/namespaces/default/serviceaccounts/default/token", &request).await.expect(code);
     }
 }
+
+#[tokio::test]
+async fn webhooks_do_not_see_the_bindings_of_a_node() {
+    let ((mut server, admin), backend) = (start_as_node().await, backend().await);
+    let node = std::mem::replace(&mut server.user, admin);
+    server.post(PODS, &pod("unbound")).await.expect(201);
+    server.hooks("mutating", &[hook(&backend, "allow", "pods/binding")]).await;
+    server.user = node;
+    let binding = json!({"metadata": {"name": "unbound"}, "target": {"name": "n"}});
+    server.post(&format!("{PODS}/unbound/binding"), &binding).await.expect(403);
+    assert_eq!(backend.take().len(), 0);
+}

@@ -205,6 +205,16 @@ async fn a_binding_also_works_at_its_legacy_path() {
     assert_eq!(server.get(&format!("{pods}/a")).await.expect(200)["spec"]["nodeName"], "n");
 }
 
+#[tokio::test]
+async fn a_binding_needs_a_name_that_a_node_can_have() {
+    let server = Server::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    server.post(pods, &super::pod("a")).await.expect(201);
+    let binding = json!({"metadata": {"name": "a"}, "target": {"name": "Not A/Node"}});
+    let (code, _, message) = server.post(&format!("{pods}/a/binding"), &binding).await.rejection();
+    assert!(code == 500 && message.starts_with("target.name: Invalid value"), "{code} {message}");
+}
+
 // proves: AM-04, AM-37
 #[tokio::test]
 async fn options_of_a_deletion_have_types_and_a_finalize_replaces_metadata() {

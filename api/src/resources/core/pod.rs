@@ -180,6 +180,12 @@ impl Strategy for Pod {
             if text(status, "qosClass").is_empty() {
                 keep(status, &old["status"], "qosClass");
             }
+            // Clients with older types omit these. The node needs them to prepare and release devices.
+            for key in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+                if !has(status, key) {
+                    keep(status, &old["status"], key);
+                }
+            }
             status::keep_observed_generations(status, &old["status"]);
         }
     }

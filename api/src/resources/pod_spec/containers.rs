@@ -132,7 +132,6 @@ pub(crate) fn validate_ephemeral_containers(spec: &Value, pod: &Pod<'_>, path: &
 
 /// Validates rules for the containers of a new pod. Existing pods and templates may be older than these rules.
 pub(crate) fn validate_new_containers(spec: &Value, path: &Path, errors: &mut ErrorList) {
-    let has_own_users = spec["hostUsers"] == false;
     for key in ["initContainers", "containers"] {
         for (index, container) in list(spec, key).iter().enumerate() {
             let path = path.child(key).index(index);
@@ -144,10 +143,15 @@ pub(crate) fn validate_new_containers(spec: &Value, path: &Path, errors: &mut Er
                     errors.push(Error::invalid(&path, "RestartContainer", text));
                 }
             }
-            if has_own_users && !list(container, "volumeDevices").is_empty() {
-                errors.push(Error::forbidden(&path.child("volumeDevices"), "when `hostUsers` is false"));
-            }
+            validate_devices_for_host_users(spec, container, &path, errors);
         }
+    }
+}
+
+/// Rejects block devices in a pod with a user namespace, because their owner cannot be mapped.
+pub(crate) fn validate_devices_for_host_users(spec: &Value, container: &Value, path: &Path, errors: &mut ErrorList) {
+    if spec["hostUsers"] == false && !list(container, "volumeDevices").is_empty() {
+        errors.push(Error::forbidden(&path.child("volumeDevices"), "when `hostUsers` is false"));
     }
 }
 

@@ -66,6 +66,12 @@ impl Strategy for PodGroup {
         errors
     }
 
+    fn validate_status_update(&self, new: &Value, _old: &Value) -> ErrorList {
+        let mut errors = ErrorList::new();
+        check::conditions(&new["status"], &Path::of(&["status", "conditions"]), &mut errors);
+        errors
+    }
+
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[
             Column::NAME,
@@ -164,5 +170,15 @@ mod tests {
             let group = json!({"metadata": metadata, "spec": spec, "status": {"conditions": conditions}});
             assert_eq!(row(&PodGroup, &group, "2026-01-01T00:00:01Z"), format!("a | {wanted} | 1s"));
         }
+    }
+
+    #[test]
+    fn the_conditions_of_a_group_are_validated() {
+        let errors = |status: &str| {
+            let condition =
+                json!({"type": "A", "status": status, "reason": "B", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+            PodGroup.validate_status_update(&json!({"status": {"conditions": [condition]}}), &json!({})).len()
+        };
+        assert_eq!((errors("True"), errors("Maybe")), (0, 1));
     }
 }

@@ -1,6 +1,7 @@
 //! `pods/ephemeralcontainers`: adds containers for debugging to a running pod.
 
 use crate::resources::lifecycle::{bump_generation, keep_metadata};
+use crate::resources::pod_spec::containers::validate_devices_for_host_users;
 use crate::resources::value::{by_text, keep, list, same, set, text};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::schema::Schema;
@@ -20,9 +21,15 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
     bump_generation(new, old, &["spec"]);
 }
 
-/// Validates that existing containers are unchanged. Patches do not preserve their order.
+/// Validates added containers, and that existing ones are unchanged. Patches do not preserve their order.
 pub(super) fn validate(new: &Value, old: &Value, errors: &mut ErrorList) {
     let path = Path::of(&["spec", "ephemeralContainers"]);
+    let existing = by_text(&old["spec"], "ephemeralContainers", "name");
+    for (index, container) in list(&new["spec"], "ephemeralContainers").iter().enumerate() {
+        if !existing.contains_key(text(container, "name")) {
+            validate_devices_for_host_users(&new["spec"], container, &path.index(index), errors);
+        }
+    }
     let containers = by_text(&new["spec"], "ephemeralContainers", "name");
     let mut differences = 0;
     for stored in list(&old["spec"], "ephemeralContainers") {
@@ -97,5 +104,15 @@ mod tests {
         super::validate(&pod("new"), &pod("old"), &mut errors);
         let shown: Vec<bool> = errors.iter().map(|error| error.detail.contains("@@")).collect();
         assert_eq!(shown, [true, true, true, true, false, false]);
+    }
+
+    #[test]
+    fn a_pod_with_a_user_namespace_gets_no_container_with_a_device() {
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+        let spec = json!({"hostUsers": false, "volumes": volumes, "containers": [{"name": "a", "image": "x"}]});
+        let old = created(&Pod, json!({"metadata": {"name": "p", "namespace": "default"}, "spec": spec}));
+        let devices = json!([{"name": "v", "devicePath": "/dev/v"}]);
+        let (_, errors) = changed(&old, json!([{"name": "debug", "image": "x", "volumeDevices": devices}]));
+        assert_eq!(errors, ["spec.ephemeralContainers[0].volumeDevices: Forbidden: when `hostUsers` is false"]);
     }
 }

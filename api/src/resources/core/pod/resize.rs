@@ -141,11 +141,9 @@ fn validate_kept(new: &Value, old: &Value, texts: [&'static str; 2], path: &Path
     }
 }
 
-/// Sets the amounts that can change to the stored ones. kube-apiserver omits claims here, so that a container with claims
-/// cannot be resized.
+/// Sets the amounts that can change to the stored ones.
 fn keep_amounts(container: &mut Value, stored: &Value) {
-    let mut resources =
-        json!({"requests": container["resources"]["requests"], "limits": container["resources"]["limits"]});
+    let mut resources = if has(container, "resources") { container["resources"].clone() } else { json!({}) };
     keep_resizable(&mut resources, &stored["resources"]);
     set(container, "resources", resources);
 }
@@ -246,5 +244,16 @@ mod tests {
             containers.iter_mut().for_each(|container| container["resources"] = full.clone());
         });
         assert_eq!(errors, "spec: Invalid value: \"Burstable\": Pod QOS Class may not change as a result of resizing");
+    }
+
+    #[test]
+    fn a_resize_keeps_the_claims_of_containers() {
+        let mut old = pod();
+        old["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
+        let claim = |pod: &mut Value| pod["spec"]["containers"][0]["resources"]["claims"] = json!([{"name": "gpu"}]);
+        assert_eq!(resized(&old, claim).1, "spec: Forbidden: only cpu and memory resources are mutable");
+        claim(&mut old);
+        let grow = |pod: &mut Value| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("200m");
+        assert_eq!(resized(&old, grow).1, "");
     }
 }

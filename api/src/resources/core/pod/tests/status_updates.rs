@@ -90,3 +90,15 @@ fn statuses_of_many_containers_are_compared_in_linear_time() {
     old["status"]["containerStatuses"] = (0..30_000).map(status).collect();
     assert_eq!(messages(Pod.validate_status_update(&old, &old)), [""; 0]);
 }
+
+/// A client with older types omits the fields that it does not know.
+#[test]
+fn a_status_update_keeps_the_names_of_claims_that_it_omits() {
+    let claims = json!([{"name": "gpu", "resourceClaimName": "p-gpu"}]);
+    let extended = json!({"resourceClaimName": "p-extended"});
+    let old = json!({"status": {"resourceClaimStatuses": claims, "extendedResourceClaimStatus": extended}});
+    let mut new = json!({"status": {"phase": "Running"}});
+    with_cx(|cx| Pod.prepare_for_status_update(cx, &mut new, &old));
+    assert_eq!(new["status"]["resourceClaimStatuses"], claims);
+    assert_eq!(new["status"]["extendedResourceClaimStatus"], extended);
+}
