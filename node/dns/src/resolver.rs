@@ -101,8 +101,8 @@ impl Resolver {
                 Lookup::Missing => (Vec::new(), RCODE::NameError),
                 Lookup::Unavailable => break,
                 Lookup::Foreign => {
-                    self.add_foreign(owner, kind, transport, client, response).await;
-                    return RCODE::NoError;
+                    let Some(code) = self.add_foreign(owner, kind, transport, client, response).await else { break };
+                    return code;
                 }
             };
             match &records[..] {
@@ -146,7 +146,7 @@ impl Resolver {
         }
     }
 
-    /// Adds the records of an alias's target outside the cluster, if they are available.
+    /// Adds the records of an alias's target outside the cluster. Returns the code for the response, or `None` if the lookup failed.
     async fn add_foreign(
         &self,
         target: Name<'_>,
@@ -154,23 +154,25 @@ impl Resolver {
         transport: Transport,
         client: IpAddr,
         response: &mut Packet<'_>,
-    ) -> Option<()> {
+    ) -> Option<RCODE> {
         let (name, mut query) = (target.to_string(), Packet::new_query(rand::random()));
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         query.questions.push(Question::new(target, kind, CLASS::IN.into(), false));
         *query.opt_mut() = Some(edns());
         let message = self.forwarder.forward(&name, &query.build_bytes_vec().ok()?, transport).await?;
+        let code =
+            header_buffer::rcode(&message).ok().filter(|code| [RCODE::NoError, RCODE::NameError].contains(code))?;
         // Each record is decoded and encoded again, and the target's server can release many responses at once.
         if message.len() > usize::from(PLAIN_BYTES_MAX) {
             let queue = self.turns.lock().queue_of(client);
             queue.wait_for_turn().await;
         }
-        let foreign = parse_foreign(&message)?;
+        let Some(foreign) = parse_foreign(&message) else { return Some(code) };
         if foreign.has_flags(PacketFlag::TRUNCATION) {
             response.set_flags(PacketFlag::TRUNCATION);
         }
         response.answers.extend(foreign.answers.into_iter().map(ResourceRecord::into_owned));
-        Some(())
+        Some(code)
     }
 
     fn resource<'a>(&self, owner: Name<'a>, record: &Record) -> ResourceRecord<'a> {

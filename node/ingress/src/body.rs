@@ -17,6 +17,7 @@ struct Source {
     body: Incoming,
     /// Only HTTP/2 requests have one.
     reader: Option<Reader>,
+    forwarded_bytes: u64,
 }
 
 /// Frees the unread HTTP/2 frames of a request when it ends. hyper keeps the body for as long as the endpoint does not read, even
@@ -25,7 +26,11 @@ pub(crate) struct Release(SharedBody);
 
 impl SharedBody {
     pub(crate) fn new(body: Incoming, reader: Option<Reader>) -> Self {
-        Self(Arc::new(Mutex::new(Some(Source { body, reader }))))
+        Self(Arc::new(Mutex::new(Some(Source { body, reader, forwarded_bytes: 0 }))))
+    }
+
+    pub(crate) fn forwarded_bytes(&self) -> u64 {
+        self.0.lock().as_ref().map_or(0, |source| source.forwarded_bytes)
     }
 
     pub(crate) fn release_on_drop(&self) -> Release {
@@ -45,10 +50,13 @@ impl Body for SharedBody {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let mut source = self.0.lock();
-        let Some(Source { body, reader }) = &mut *source else {
+        let Some(Source { body, reader, forwarded_bytes }) = &mut *source else {
             return Poll::Ready(Some(Err(io::Error::other("the request has ended before its body"))));
         };
         let polled = Pin::new(&mut *body).poll_frame(context).map_err(io::Error::other);
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            *forwarded_bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+        }
         match reader {
             // hyper reports a reset with NO_ERROR as a normal end.
             Some(_) if matches!(polled, Poll::Ready(None)) && !body.is_end_stream() => {

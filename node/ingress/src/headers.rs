@@ -72,7 +72,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// PHP also reads `.` as `-`, and some servers all punctuation.
 fn is_trusted(name: &HeaderName) -> bool {
     let name = name.as_str().replace(|character: char| !character.is_ascii_alphanumeric(), "-");
-    name.starts_with("x-forwarded-") || ["forwarded", "proxy", "x-real-ip"].contains(&name.as_str())
+    name.starts_with("x-forwarded-") || ["forwarded", "proxy", "x-real-ip", "x-scheme"].contains(&name.as_str())
 }
 
 /// True for one host with an optional numeric port. [`Authority`] also accepts `a:80,b`, which backends read as a list of two hosts.
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn headers_of_proxies_are_recognized_with_any_separator() {
-        for name in ["x.forwarded.prefix", "x_forwarded~for", "x-real.ip"] {
+        for name in ["x.forwarded.prefix", "x_forwarded~for", "x-real.ip", "x-scheme"] {
             assert!(is_trusted(&HeaderName::from_static(name)), "{name}");
         }
         assert!(!is_trusted(&HeaderName::from_static("x.request.id")));

@@ -31,6 +31,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const PEER: Peer = Peer { address: CLIENT, is_tls: false, port: 80 };
 
 fn rule(host: &str, kind: &str, path: &str, service: &str) -> Value {
     let backend = json!({"service": {"name": service, "port": {"number": 80}}});
@@ -62,17 +63,21 @@ async fn listen_as_endpoint(informers: &Informers) -> TcpListener {
 
 /// Forwards a request of [`CLIENT`] to an endpoint that sends `rest` after its status line.
 async fn forwarded(rest: &str) -> (Forwarder, Response<BoxBody<Bytes, hyper::Error>>) {
+    let (forwarder, listener) = forwarder().await;
+    let request = Request::get("http://shop.test/").body(body_of(&listener, "").await).unwrap();
+    let (response, ()) = tokio::join!(forwarder.respond(request, PEER), async { drop(respond(&listener, rest).await) });
+    (forwarder, response)
+}
+
+/// Returns a forwarder for the host `shop.test`, and its only endpoint.
+async fn forwarder() -> (Forwarder, TcpListener) {
     let informers = informers();
     let listener = listen_as_endpoint(&informers).await;
-    let request = Request::get("http://shop.test/").body(empty_body(&listener).await).unwrap();
-
     let forwarder = Forwarder::new(informers, &Supervisor::new());
     let ingress =
         json!({"metadata": {"namespace": "n"}, "spec": {"rules": [rule("shop.test", "Prefix", "/", "gone")]}});
     *forwarder.routes.write() = Routes::new(vec![from_value(ingress).unwrap()]);
-    let peer = Peer { address: CLIENT, is_tls: false, port: 80 };
-    let (response, ()) = tokio::join!(forwarder.respond(request, peer), async { drop(respond(&listener, rest).await) });
-    (forwarder, response)
+    (forwarder, listener)
 }
 
 /// Accepts a connection, and responds to its first request with a status line and `rest`.
@@ -86,12 +91,13 @@ async fn respond(listener: &TcpListener, rest: &str) -> TcpStream {
     stream
 }
 
-/// The body of an empty response, because only hyper can create an `Incoming`.
-async fn empty_body(listener: &TcpListener) -> SharedBody {
+/// Returns the body of a response, because only hyper can create an `Incoming`.
+async fn body_of(listener: &TcpListener, text: &str) -> SharedBody {
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
     let uri: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
-    let (empty, _) = tokio::join!(client.get(uri), respond(listener, "Content-Length: 0\r\n\r\n"));
-    SharedBody::new(empty.unwrap().into_body(), None)
+    let rest = format!("Content-Length: {}\r\n\r\n{text}", text.len());
+    let (response, _) = tokio::join!(client.get(uri), respond(listener, &rest));
+    SharedBody::new(response.unwrap().into_body(), None)
 }
 
 /// Sets a new certificate in the Secret. Returns an HTTP/2 client that trusts only this one.

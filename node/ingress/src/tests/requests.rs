@@ -150,3 +150,31 @@ async fn an_upload_that_is_reset_without_an_error_is_incomplete() {
         assert_eq!(body.collect().await.is_ok(), is_complete);
     }
 }
+
+#[tokio::test]
+async fn a_request_times_out_only_after_five_minutes_without_progress_of_its_upload() {
+    for (bytes, periods, status) in [(64 << 10, 1, 200), (64 << 10, 2, 504), (100, 1, 504)] {
+        let (forwarder, listener) = forwarder().await;
+        let body = body_of(&listener, &format!("{}$", "x".repeat(bytes))).await;
+        let request = Request::post("http://shop.test/").body(body).unwrap();
+        let mut response = std::pin::pin!(forwarder.respond(request, PEER));
+        let receive = async {
+            let mut stream = tokio::io::BufReader::new(listener.accept().await.unwrap().0);
+            while stream.read_u8().await.unwrap() != b'$' {}
+            stream
+        };
+        let mut endpoint = tokio::select! {
+            stream = receive => stream,
+            early = &mut response => panic!("{}", early.status()),
+        };
+        tokio::time::pause();
+        let timed_out = tokio::time::timeout(periods * Duration::from_secs(301), &mut response).await;
+        tokio::time::resume();
+        endpoint.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        let response = match timed_out {
+            Ok(response) => response,
+            Err(_) => response.await,
+        };
+        assert_eq!(response.status(), status, "{bytes} bytes, {periods} periods");
+    }
+}
