@@ -1,6 +1,7 @@
 //! Errors that keep a member from starting, one variant for each remedy.
 
 use std::path::PathBuf;
+use store_wal::REMEDY;
 
 /// A failed start. Display is one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -31,15 +32,14 @@ pub enum StartError {
     /// The log is not the one that the member began with.
     #[error(
         "the log in {} was deleted or replaced; this member must not start without it, because it holds acknowledged \
-         writes and the vote of this member; put the directory back, replace this member if the others have a quorum, \
-         or restore the cluster from a backup",
+         writes and the vote of this member; put the directory back, or {REMEDY}",
         .0.display()
     )]
     LogLost(PathBuf),
     /// The state lacks entries that the log no longer has.
     #[error(
         "the state in {} was deleted, truncated or replaced by an older one, and the log no longer holds the entries that it \
-         lacks; put the directory back, replace this member if the others have a quorum, or restore the cluster from a backup",
+         lacks; put the directory back, or {REMEDY}",
         .0.display()
     )]
     StateLost(PathBuf),
@@ -67,7 +67,7 @@ pub enum StartError {
     #[error(
         "this member has acknowledged entries that its log no longer holds: its data directory was deleted or \
          replaced by an older copy; it must not vote, because these entries could be lost; put the newest copy back, \
-         replace this member if the others have a quorum, or restore the cluster from a backup"
+         or {REMEDY}"
     )]
     EntriesLost,
     /// The member cannot join the cluster.

@@ -103,6 +103,9 @@ impl fmt::Display for Target {
     }
 }
 
+/// The start of the message with which a member rejects a call from another cluster.
+pub(crate) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+
 /// A call without a response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CallError {

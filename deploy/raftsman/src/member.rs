@@ -65,9 +65,9 @@ enum Command {
         #[arg(long, default_value = "1h")]
         ttl: String,
     },
-    /// Emergency: make this stopped server the only member, if the others are lost. Writes that only they have are lost, too
+    /// Emergency: make this stopped server the only member, if a majority is lost. Choose the survivor with the newest data
     Reset {
-        /// Do not check that the others have lost their quorum. If they have one, they continue as a second cluster
+        /// Do not check the others. If they have a quorum, they continue as a second cluster. Writes that only they have are lost
         #[arg(long)]
         force: bool,
     },
@@ -208,7 +208,7 @@ impl Common {
                     survivor.name, survivor.restored.keys
                 );
                 println!("the old data is in {}", survivor.old_data.display());
-                println!("the other servers are shut out: stop them, empty their data directories, and join again");
+                println!("the other servers are shut out: stop them, move their data away, and join again");
                 println!("keep their folders node/, images/ and backups/: node/ has the files of local volumes");
             }
         }
@@ -216,7 +216,7 @@ impl Common {
     }
 }
 
-/// Fails if the other members would continue as a second cluster after a reset.
+/// Fails if the other members would continue as a second cluster after a reset, or if one of them has newer data.
 async fn check_quorum_is_lost(data_dir: &Path, store_dir: &Path) -> Result<()> {
     // A store alone has no such folder: its certificates are named by flags.
     let pki = Pki::open(&data_dir.join("pki")).ok();
@@ -229,6 +229,14 @@ async fn check_quorum_is_lost(data_dir: &Path, store_dir: &Path) -> Result<()> {
             "the other members still have a quorum ({} responded), so a reset would give two clusters. Start this server again, or \
              run `raftsman member replace` on another one. To split the cluster on purpose, add --force",
             names.join(", ")
+        ),
+        Quorum::OtherCluster(name) => bail!(
+            "{name:?} already runs another cluster, as after a reset or restore, so a reset would give two clusters. Join that one with \
+             `raftsman member add` there. To split the cluster on purpose, add --force"
+        ),
+        Quorum::NewerMember(name) => bail!(
+            "{name:?} has newer data than this member: stop it, and run `raftsman member reset` there. To give up its newer writes, \
+             add --force"
         ),
         Quorum::Unknown => bail!(
             "cannot check that the other members have lost their quorum: {} has no usable certificate to call them. Make sure that \
@@ -355,23 +363,22 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
         tokio::task::spawn_blocking(move || run(&arguments)).await.unwrap().map_err(|error| error.to_string())
     }
 
-    #[tokio::test]
-    async fn a_reset_needs_force_while_the_others_have_a_quorum() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+    /// Starts the members `a`, `b` and `c`, and returns them with their settings.
+    async fn start_three(folder: &Path) -> (Vec<store::Member>, Vec<store::Config>) {
         // No other test takes ports of this address.
         let listeners = ["a", "b", "c"].map(|name| (name, std::net::TcpListener::bind("127.0.0.78:0").unwrap()));
         let peers = listeners.map(|(name, free)| (name.to_owned(), format!("http://{}", free.local_addr().unwrap())));
-        let (supervisor, mut members) = (daemon::Supervisor::new(), Vec::new());
+        let (mut members, mut configs) = (Vec::new(), Vec::new());
         for (name, url) in &peers {
             let config = store::Config {
                 name: name.clone(),
                 listen_peer_urls: vec![url.clone()],
                 initial_cluster: peers.to_vec(),
                 segment_bytes: 1 << 20,
-                ..store::Config::single(path(name))
+                ..store::Config::single(folder.join(name))
             };
-            members.push(store::start(config, &supervisor).await.unwrap());
+            members.push(store::start(config.clone(), &daemon::Supervisor::new()).await.unwrap());
+            configs.push(config);
         }
         let formed = async {
             let mut polls = tokio::time::interval(Duration::from_millis(20));
@@ -380,14 +387,45 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
             }
         };
         tokio::time::timeout(Duration::from_secs(60), formed).await.expect("the members form a cluster");
+        (members, configs)
+    }
 
+    #[tokio::test]
+    async fn a_reset_needs_force_while_the_others_have_a_quorum() {
+        let folder = tempfile::tempdir().unwrap();
+        let (members, _) = start_three(folder.path()).await;
         members[0].shut_down().await;
-        let error = reset(path("a"), false).await.unwrap_err();
+        let error = reset(folder.path().join("a"), false).await.unwrap_err();
         assert!(error.contains("still have a quorum") && error.contains("--force"), "{error}");
-        reset(path("a"), true).await.unwrap();
+        reset(folder.path().join("a"), true).await.unwrap();
         members[1].shut_down().await;
-        assert_eq!(reset(path("b"), false).await, Ok(()), "one of three members is no quorum");
         members[2].shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_reset_needs_force_if_a_running_member_is_newer_or_was_reset() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let (members, configs) = start_three(folder.path()).await;
+        let start =
+            async |index: usize| store::start(configs[index].clone(), &daemon::Supervisor::new()).await.unwrap();
+        members[0].shut_down().await;
+        let put = || store_types::etcdserverpb::PutRequest { key: "key".into(), ..Default::default() };
+        let written = async { while members[1].client().put(put()).await.is_err() {} };
+        tokio::time::timeout(Duration::from_secs(60), written).await.expect("two members have a quorum");
+        members[2].shut_down().await;
+        let error = reset(path("a"), false).await.unwrap_err();
+        assert!(error.starts_with("\"b\" has newer data"), "{error}");
+
+        members[1].shut_down().await;
+        let older = start(0).await;
+        assert_eq!(reset(path("b"), false).await, Ok(()), "one of three members is no quorum");
+        older.shut_down().await;
+
+        let survivor = start(1).await;
+        let error = reset(path("c"), false).await.unwrap_err();
+        assert!(error.starts_with("\"b\" already runs another cluster"), "{error}");
+        survivor.shut_down().await;
     }
 
     // proves: DI-14

@@ -115,6 +115,7 @@ fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin:
         println!("this is a new cluster of one member; for several, restore each with --name and --initial-cluster");
     }
     if is_server {
+        println!("servers that were not restored must stay stopped: they would run a second cluster with the same CA");
         println!("start it with: raftsman server --config {dir}/{SETTINGS_FILE}");
     }
 }

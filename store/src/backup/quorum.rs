@@ -1,14 +1,17 @@
-//! Checks if the cluster of a stopped member still works. A reset of that member would then give two clusters.
+//! Checks if a reset of a stopped member would give two clusters, or lose writes that a running member still has.
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use prost::Message;
 use std::path::Path;
 use std::time::Duration;
 
 use crate::config::{Config, Tls};
 use crate::data_dir;
 use crate::error::StartError;
-use crate::peer::{GrpcTransport, Method, Target, Transport};
+use crate::peer::proto::Greeting;
+use crate::peer::{CLUSTER_MISMATCH, CallError, GrpcTransport, Method, Target, Transport};
+use crate::raft::records::LogIdRecord;
 use crate::raft::recover_offline;
 
 /// Timeout of one call, with its connection. The calls to all members run at the same time.
@@ -19,6 +22,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub enum Quorum {
     /// The others have a quorum. Contains the names of those that responded.
     Reached(Vec<String>),
+    /// The named member responded for another cluster, as after a reset or restore.
+    OtherCluster(String),
+    /// There is no quorum, but the named member has the newest log of those that responded, and a newer one than the stopped member.
+    NewerMember(String),
     /// Too few of the others responded, or there are none.
     NotReached,
     /// The others use TLS, and there is no certificate to call them with.
@@ -34,6 +41,9 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     // The whole log, because after a crash the newest members may not be marked as committed.
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
+    let own_last = recovered.state.applied().map(LogIdRecord::from).map_or((0, 0), |last| (last.term, last.index));
+    // A member that is still bootstrapping records the id of the log, so it must be the real one.
+    let greeting = Bytes::from(Greeting { log_id: recovered.log_id(), ..Greeting::default() }.encode_to_vec());
     let closed = tokio::task::spawn_blocking(move || recovered.close()).await;
     closed.map_err(|error| StartError::State(error.to_string()))?;
 
@@ -45,21 +55,29 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let transport = GrpcTransport::new(identity, tls);
     let targets: Vec<Target> =
         others.iter().map(|(id, node)| Target { id: **id, urls: node.peer_urls.clone() }).collect();
-    let calls = |method: Method| join_all(targets.iter().map(|target| responds(&transport, target, method)));
-    let (running, confirmed) = futures::future::join(calls(Method::Describe), calls(Method::ReadIndex)).await;
-    let running: Vec<_> = others.iter().zip(running).filter(|(_, runs)| *runs).map(|(other, _)| *other).collect();
+    let call_all = |method: Method, request: Bytes| {
+        join_all(targets.iter().map(|target| transport.call(target, method, request.clone(), CALL_TIMEOUT)))
+    };
+    let (greetings, indexes) = join(call_all(Method::Greet, greeting), call_all(Method::ReadIndex, Bytes::new())).await;
+    // The id, the name and the last entry of each member that responded.
+    let mut running = Vec::new();
+    for ((id, node), response) in others.into_iter().zip(greetings) {
+        match response.map(Greeting::decode) {
+            Ok(Ok(reply)) => running.push((*id, node.name.clone(), (reply.last_term, reply.last_index))),
+            Err(CallError::Rejected(reason)) if reason.starts_with(CLUSTER_MISMATCH) => {
+                return Ok(Quorum::OtherCluster(node.name.clone()));
+            }
+            _ => {}
+        }
+    }
 
     // A read index proves a quorum even if the members have changed since this one stopped. A majority of the voters counts, too,
     // because it has no read index while it elects a successor to this member.
     let voters: Vec<u64> = membership.membership().voter_ids().collect();
-    let is_majority = 2 * running.iter().filter(|(id, _)| voters.contains(id)).count() > voters.len();
-    if is_majority || confirmed.contains(&true) {
-        return Ok(Quorum::Reached(running.iter().map(|(_, node)| node.name.clone()).collect()));
+    let is_majority = 2 * running.iter().filter(|(id, ..)| voters.contains(id)).count() > voters.len();
+    if is_majority || indexes.iter().any(Result::is_ok) {
+        return Ok(Quorum::Reached(running.into_iter().map(|(_, name, _)| name).collect()));
     }
-    Ok(Quorum::NotReached)
-}
-
-/// True if a call without arguments succeeds. Members of another cluster reject it.
-async fn responds(transport: &GrpcTransport, target: &Target, method: Method) -> bool {
-    transport.call(target, method, Bytes::new(), CALL_TIMEOUT).await.is_ok()
+    let newest = running.into_iter().max_by_key(|(.., last)| *last).filter(|(.., last)| *last > own_last);
+    Ok(newest.map_or(Quorum::NotReached, |(_, name, _)| Quorum::NewerMember(name)))
 }

@@ -41,8 +41,10 @@ impl PeerService {
     fn check_ids(&self, envelope: &Envelope) -> Result<(), Status> {
         if envelope.cluster_id != self.identity.cluster_id {
             return Err(Status::failed_precondition(format!(
-                "cluster ID mismatch: this is {:x}, the caller's is {:x}",
-                self.identity.cluster_id, envelope.cluster_id
+                "{}: this is {:x}, the caller's is {:x}",
+                super::CLUSTER_MISMATCH,
+                self.identity.cluster_id,
+                envelope.cluster_id
             )));
         }
         if envelope.to != self.identity.member_id {

@@ -59,7 +59,8 @@ pub(crate) enum BootstrapError {
         "this member has an empty log, but the other members already know it with another one: its data directory was \
          deleted or replaced; it must not vote, because writes that it had acknowledged could be lost; the cluster goes on \
          while a majority of the other members runs: replace this member there (`raftsman member replace`); without a \
-         majority, put the data directory back, or restore the cluster from a backup"
+         majority, put the data directory back, or run `raftsman member reset` on the newest intact member; restore a \
+         backup only if there is none"
     )]
     LogLost,
     /// The members agreed to different logs.

@@ -65,20 +65,21 @@ pub enum Damage {
     EntryOrder,
 }
 
+/// Advice for a member that has lost data. A restore comes last, because it loses the writes since the backup.
+pub const REMEDY: &str = "replace this member if the others have a quorum; otherwise run `raftsman member reset` on the newest intact \
+    member, or restore a backup if there is none";
+
 impl Damage {
     /// Returns advice for the operator.
-    pub fn advice(&self) -> &'static str {
+    pub fn advice(&self) -> String {
+        const KEEP_LOG: &str = "do not delete the log: it holds acknowledged writes and the vote of this member";
         match self {
-            Damage::Version => "run the version that wrote it",
-            Damage::ForeignSegment => "move the file out of the directory if it was copied there by mistake",
+            Damage::Version => "run the version that wrote it".to_owned(),
+            Damage::ForeignSegment => "move the file out of the directory if it was copied there by mistake".to_owned(),
             Damage::MissingSegment | Damage::MissingNextSegment => {
-                "put the missing file back, replace this member if the others have a quorum, or restore the cluster from \
-                 a backup; do not delete the log: it holds acknowledged writes and the vote of this member"
+                format!("put the missing file back, or {REMEDY}; {KEEP_LOG}")
             }
-            _ => {
-                "nothing was changed: replace this member if the others have a quorum, or restore the cluster from \
-                 a backup; do not delete the log: it holds acknowledged writes and the vote of this member"
-            }
+            _ => format!("nothing was changed: {REMEDY}; {KEEP_LOG}"),
         }
     }
 }

@@ -28,7 +28,7 @@ mod writer;
 
 pub use bytes::Bytes;
 
-pub use error::{Damage, OpenError, WriteFailure};
+pub use error::{Damage, OpenError, REMEDY, WriteFailure};
 pub use log::Log;
 pub use options::{
     BATCH_BYTES_MAX, Environment, FIRST_SEGMENT_BYTES_MAX, Failure, Options, QUEUE_BYTES_MAX, SEGMENT_BYTES_DEFAULT,

@@ -160,7 +160,7 @@ fn assert_rejection(case: &Case, error: &OpenError, damage: Damage) {
     assert!(segment.ends_with(name(at_segment)), "{}: {error}", case.name);
     let text = error.to_string();
     assert!(text.contains(&format!("{} is damaged at offset {offset}: ", name(at_segment))), "{text}");
-    assert!(text.ends_with(damage.advice()), "{text}");
+    assert!(text.ends_with(&damage.advice()), "{text}");
 }
 
 fn assert_recovery(case: &Case, decision: Decision, recovered: &Recovered) {

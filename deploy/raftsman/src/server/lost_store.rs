@@ -44,8 +44,8 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
     let traces = traces(&config.data_dir, Some(&config.backups.dir));
     ensure!(
         traces.is_empty(),
-        "{} is missing or empty, but a server has run here: mount it or put it back, run `raftsman member replace` on another \
-         server, or use `raftsman restore`; {}",
+        "{} is missing or empty, but a server has run here: mount it or put it back, or run `raftsman member replace` on another \
+         server; only if no other server has its store, use `raftsman restore`; {}",
         config.data_dir.join("store").display(),
         advice_for_empty_cluster(&config.data_dir, &traces)
     );
