@@ -10,7 +10,7 @@ mod mirrors;
 mod process;
 mod tools;
 
-pub use config::{BRIDGE, Bridge};
+pub use config::{BRIDGE, Bridge, LOCAL_V4, LOCAL_V6};
 pub use mirrors::Mirror;
 pub use tools::{Missing, Tools, find as find_program};
 

@@ -207,6 +207,9 @@ fn value(
     let bytes = inputs.sources.data(kind, name, optional)?.and_then(|data| data.get(key));
     match bytes.and_then(|bytes| std::str::from_utf8(bytes).ok()) {
         Some(text) => Ok(Some(text.to_owned())),
+        None if !optional && bytes.is_some() => {
+            Err(format!("the value of key {key} in {} {namespace}/{name} is not UTF-8", kind.name()))
+        }
         None if !optional => Err(format!("couldn't find key {key} in {} {namespace}/{name}", kind.name())),
         // A skipped value counts for the limit, because the check for UTF-8 may have read all of it.
         None => known.count(bytes.map_or(0, Vec::len)).map(|()| None),
@@ -353,5 +356,12 @@ mod tests {
         let run = |count: usize| run(json!({"env": vec![variable.clone(); count]}));
         assert_eq!(run(1).unwrap(), "");
         assert!(run(1000).is_err());
+    }
+
+    #[test]
+    fn the_error_for_a_binary_value_names_its_cause() {
+        let variable = json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "binary", "key": "k"}}});
+        let error = run(json!({"env": [variable]})).unwrap_err();
+        assert_eq!(error, "the value of key k in Secret ns/binary is not UTF-8");
     }
 }

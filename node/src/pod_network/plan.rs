@@ -7,7 +7,7 @@ use super::host::Interface;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use node_cri::supervise::BRIDGE;
+use node_cri::supervise::{BRIDGE, LOCAL_V4, LOCAL_V6};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -148,13 +148,18 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 ///
 /// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
 /// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
+///
+/// Linux accepts packets for the address of the DNS server on every link, so other machines could use it without a rule.
 fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr>) -> String {
     let family = |address: IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n");
+    let foreign_query = format!("meta l4proto {{ tcp, udp }} th dport 53 iifname != {{ \"lo\", \"{BRIDGE}\" }}");
     text += &format!(
         "chain prerouting {{\ntype filter hook prerouting priority raw\n\
          iifname \"{BRIDGE}\" ip saddr 127.0.0.0/8 drop\n\
-         iifname \"{BRIDGE}\" ip daddr 127.0.0.0/8 drop\n}}\n"
+         iifname \"{BRIDGE}\" ip daddr 127.0.0.0/8 drop\n\
+         ip daddr {LOCAL_V4} {foreign_query} drop\n\
+         ip6 daddr {LOCAL_V6} {foreign_query} drop\n}}\n"
     );
     text += "chain postrouting {\ntype nat hook postrouting priority srcnat + 5\n";
     for range in &own.ranges {

@@ -82,8 +82,8 @@ async fn a_failed_first_run_of_nft_is_repeated_before_the_cni_plugin_masquerades
     }
 }
 
-/// Applies the rules `$0` on a node between a pod and a peer. Prints the lengths of the UDP packets that the node and the peer receive.
-const TRANSLATED_VXLAN: &str = r#"
+/// Applies the rules `$0` on a node between a pod and a peer. Defines commands that send UDP packets and list the lengths of received ones.
+const NODE_BETWEEN_POD_AND_PEER: &str = r#"
 mount -t tmpfs none /run
 connect() {
     ip netns add $1
@@ -98,11 +98,14 @@ count='table ip count { set lengths { typeof udp length; flags dynamic; }
     chain input { type filter hook input priority 200; add @lengths { udp length }; }; }'
 ip netns exec peer nft "$count"
 nft "$0 $count"
+send() { ip netns exec $1 bash -c "head -c $(($3 - 8)) /dev/zero >/dev/udp/$2"; }
+lengths() { "$@" nft list set ip count lengths | grep elements | grep -o '[0-9]*' | sort | xargs; }
+"#;
+
+const TRANSLATED_VXLAN: &str = r#"
 nft 'table ip services {
     chain pre { type nat hook prerouting priority dstnat; udp dport 3 dnat to 192.0.2.1:8472; udp dport 4 dnat to 192.0.2.2:8472; }
     chain post { type nat hook postrouting priority srcnat; udp dport 2 masquerade to :8472; ct status dnat masquerade; }; }'
-send() { ip netns exec $1 bash -c "head -c $(($3 - 8)) /dev/zero >/dev/udp/$2"; }
-lengths() { "$@" nft list set ip count lengths | grep elements | grep -o '[0-9]*' | sort | xargs; }
 for attempt in $(seq 600); do
     send pod 192.0.2.2/2 12
     send peer 192.0.2.1/3 13
@@ -115,15 +118,39 @@ done
 echo "node: $(lengths), peer: $(lengths ip netns exec peer)"
 "#;
 
-#[test]
-fn translated_flows_between_nodes_cannot_use_the_port_of_vxlan() {
+const DNS_QUERIES: &str = r#"
+ip link set lo up
+ip address add 169.254.53.53/32 dev lo
+for attempt in $(seq 600); do
+    send peer 169.254.53.53/53 12
+    send peer 192.0.2.1/53 20
+    send pod 169.254.53.53/53 21
+    bash -c 'head -c 14 /dev/zero >/dev/udp/169.254.53.53/53'
+    case "$(lengths)" in *20*21*22) break ;; esac
+    sleep 0.1
+done
+echo "node: $(lengths)"
+"#;
+
+/// Runs a script after [`NODE_BETWEEN_POD_AND_PEER`], and compares its output.
+fn check_packets(script: &str, wanted: &str) {
     if std::env::var_os("RAFTSMAN_E2E_NO_CONTAINERS").is_some() || !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: network namespaces need root");
     }
     let other = Peer { needs_vxlan: true, ..peer("192.0.2.2", "10.42.1.0/24") };
     let rules = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[other], &[], &[]).rules;
-    let mut script = std::process::Command::new("unshare");
-    let output = script.args(["--net", "--mount", "sh", "-ec", TRANSLATED_VXLAN, &rules]).output().unwrap();
+    let (mut shell, script) = (std::process::Command::new("unshare"), format!("{NODE_BETWEEN_POD_AND_PEER}{script}"));
+    let output = shell.args(["--net", "--mount", "sh", "-ec", &script, &rules]).output().unwrap();
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert_eq!(stdout, "node: 20, peer: 21\n", "{stderr}");
+    assert_eq!(stdout, wanted, "{stderr}");
+}
+
+#[test]
+fn translated_flows_between_nodes_cannot_use_the_port_of_vxlan() {
+    check_packets(TRANSLATED_VXLAN, "node: 20, peer: 21\n");
+}
+
+#[test]
+fn only_the_node_and_its_pods_reach_its_dns_server() {
+    check_packets(DNS_QUERIES, "node: 20 21 22\n");
 }

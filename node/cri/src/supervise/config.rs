@@ -17,8 +17,8 @@ pub(super) const INSTALLED_CNI: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
 const REGISTRY_HOSTS: &str = "/etc/containerd/certs.d";
 
 /// The addresses at which a node serves DNS and the API to its pods (`node_proxy::host`). Host ports must not take them over.
-const LOCAL_V4: &str = "169.254.53.53";
-const LOCAL_V6: &str = "fd72:6166:7473::53";
+pub const LOCAL_V4: &str = "169.254.53.53";
+pub const LOCAL_V6: &str = "fd72:6166:7473::53";
 
 /// The network of the pods of this machine.
 #[derive(Clone, Debug)]
