@@ -2,12 +2,14 @@
 
 use super::plan::{self, Eviction, Planned, SeenTaints};
 use super::zones::Zones;
+use crate::informers::NODE_LEASES;
 use crate::objects::{charge_comparison, is_terminating, name, uid};
 use crate::{Context, pods};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
@@ -37,6 +39,7 @@ pub fn start(context: &Context) {
         evictions: context.recorder.named(EVICTION_NAME),
         context: context.clone(),
         heartbeats: Mutex::default(),
+        read_leases: Mutex::default(),
         marked: Mutex::default(),
         evicted: Mutex::default(),
         planned: Mutex::default(),
@@ -50,6 +53,7 @@ pub fn start(context: &Context) {
         let key = Key::of(delta.object().as_ref());
         if matches!(delta, Delta::Deleted(_)) {
             own.heartbeats.lock().remove(&key.name);
+            own.read_leases.lock().remove(&key.name);
             own.marked.lock().remove(&key.name);
             own.evicted.lock().remove(&key.name);
             own.planned.lock().remove(&key.name);
@@ -85,6 +89,8 @@ struct Controller {
     context: Context,
     /// Time at which the Lease of each node, or the heartbeat in its status, was last seen to change, by the local clock.
     heartbeats: Mutex<HashMap<String, Instant>>,
+    /// The resourceVersion with which the Lease of a node was last read from the server, and not from the informer.
+    read_leases: Mutex<HashMap<String, Option<String>>>,
     /// Nodes without heartbeats whose pods were all marked as not ready.
     marked: Mutex<HashSet<String>>,
     /// Uids of the pods whose eviction was reported, by node, until they are gone.
@@ -111,6 +117,10 @@ impl Controller {
         };
         let is_silent = last_heartbeat.elapsed() > grace;
         if is_silent && let Some(conditions) = plan::unknown_conditions(&node, now) {
+            if self.has_missed_renewal(&key.name).await {
+                self.heartbeats.lock().insert(key.name.clone(), Instant::now());
+                return Ok(Next::After(Duration::ZERO));
+            }
             let was_ready = plan::is_ready(&node);
             // Replaces the list, because a strategic merge patch keeps repeated conditions.
             let metadata = json!({ "resourceVersion": node.metadata.resource_version });
@@ -143,6 +153,17 @@ impl Controller {
         }
         let due = self.evict(&node, self.began.0 + self.began.1.elapsed()).await?;
         marking.map(|()| Next::After(due.map_or(MONITOR_PERIOD, |due| due.min(MONITOR_PERIOD))))
+    }
+
+    /// True if the server has a version of the node's Lease that was not seen before, because the informer lags. An error counts as
+    /// no renewal, so that an unreadable Lease cannot keep a dead node ready.
+    async fn has_missed_renewal(&self, node: &str) -> bool {
+        let leases: Api<Lease> = Api::namespaced(self.client.clone(), NODE_LEASES);
+        let Ok(lease) = leases.get_metadata(node).await else { return false };
+        let version = lease.metadata.resource_version;
+        let cached = self.context.informers.node_leases.index().get(&Key::new(NODE_LEASES, node));
+        let read_before = self.read_leases.lock().insert(node.to_owned(), version.clone()).flatten();
+        version != read_before && cached.is_none_or(|cached| cached.metadata.resource_version != version)
     }
 
     fn report_membership(&self, delta: &Delta<Node>) {
@@ -285,6 +306,7 @@ mod tests {
             evictions: context.recorder.clone(),
             context,
             heartbeats: Mutex::default(),
+            read_leases: Mutex::default(),
             marked: Mutex::default(),
             evicted: Mutex::default(),
             planned: Mutex::default(),
@@ -403,5 +425,23 @@ mod tests {
         let (outcome, polls) = testing::count_polls(controller.evict(&node, Timestamp::now())).await;
         assert_eq!(outcome.unwrap(), None);
         assert!(polls >= 5, "{polls}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_stays_ready_while_it_renews_a_lease_whose_watch_lags() {
+        const NODE: &str = "/api/v1/nodes/n";
+        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let server = Server::with([(NODE, json!({"metadata": {"name": "n"}, "status": status}))]);
+        let controller = controller_with(testing::context(&server.client()));
+        controller.context.informers.nodes.apply(typed(server.get(NODE).unwrap()));
+        for (is_renewed, ready) in [(true, "True"), (true, "True"), (true, "True"), (false, "Unknown")] {
+            if is_renewed {
+                let lease = json!({"metadata": {"name": "n", "namespace": "kube-node-lease"}});
+                server.put("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n", lease);
+            }
+            controller.reconcile(&Key::new("", "n")).await.unwrap();
+            assert_eq!(server.get(NODE).unwrap()["status"]["conditions"][0]["status"], ready);
+            tokio::time::advance(controller.context.options.node_monitor_grace_period * 2).await;
+        }
     }
 }

@@ -200,10 +200,8 @@ pub(super) fn status(observed: &Observed<'_>, outdated: i32) -> StatefulSetStatu
     let (replicas, ready) = (count(&|pod| !phase(pod).is_empty()), count(&is_ready));
     let updated = with_revision(observed.update);
     let (mut current, mut revision) = (with_revision(observed.current) - outdated, observed.current);
-    let is_rolling =
-        set.spec.update_strategy.as_ref().is_some_and(|strategy| strategy.type_.as_deref() != Some("OnDelete"));
     let wanted = set.spec.replicas.unwrap_or(1);
-    if is_rolling && [updated, ready, replicas] == [wanted; 3] {
+    if [updated, ready, replicas] == [wanted; 3] {
         (current, revision) = (updated, observed.update);
     }
     let counted = |count: i32| Some(count).filter(|count| *count != 0);

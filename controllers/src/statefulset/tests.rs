@@ -265,6 +265,14 @@ fn the_status_counts_pods_and_ends_an_update() {
 }
 
 #[test]
+fn an_update_by_deletion_ends_when_all_pods_are_replaced() {
+    let set = set(json!({"updateStrategy": {"type": "OnDelete"}}));
+    let pods = ["0 new ready", "1 new ready", "2 new ready"].map(pod);
+    let status = plan::status(&observed(&set, &pods), 0);
+    assert_eq!((status.current_revision.as_deref(), status.current_replicas), (Some("db-2"), Some(3)));
+}
+
+#[test]
 fn without_a_partition_a_lost_pod_keeps_its_revision_until_the_update_reaches_it() {
     let mut set = set(json!({"updateStrategy": {"type": "RollingUpdate"}}));
     set.status = serde_json::from_value(json!({"replicas": 3, "currentReplicas": 2})).unwrap();
