@@ -126,11 +126,12 @@ impl Request<'_> {
     /// Runs the validating policies, and then all validating webhooks at once.
     pub(crate) fn validate<'f>(&'f self, object: &'f Value) -> BoxFuture<'f, Result<(), Status>> {
         async move {
-            let mut outcome = Ok(());
+            let (mut outcome, mut audited) = (Ok(()), validating_policy::AuditedFailures::default());
             for policy in &self.config.validating_policies {
                 // Later policies still add their warnings and audit annotations.
-                outcome = outcome.and(validating_policy::run(self, policy, object).await);
+                outcome = outcome.and(validating_policy::run(self, policy, object, &mut audited).await);
             }
+            audited.annotate(self);
             outcome?;
             // The webhooks of one version share its view, because a conversion copies both objects.
             let (mut views, mut selected) = (Vec::<View<'_>>::new(), Vec::new());

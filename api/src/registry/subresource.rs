@@ -5,6 +5,8 @@ use super::strategy::Cx;
 use super::update::Part;
 use super::{Object, Registry, Written};
 use crate::admission::topology_labels;
+use crate::resources::check;
+use crate::resources::core::pod::validate_changed_annotations;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
@@ -105,7 +107,7 @@ impl Registry {
         if node.is_empty() {
             errors.push(Error::required(&target.child("name"), ""));
         } else {
-            crate::resources::check::subdomain(node, &target.child("name"), &mut errors);
+            check::subdomain(node, &target.child("name"), &mut errors);
         }
         if let Some(text) = errors.aggregate() {
             // kube-apiserver returns these validation errors as a server error.
@@ -140,6 +142,12 @@ impl Registry {
             value::set(&mut new, &["spec", "nodeName"], node);
             for (key, text) in meta::annotations(binding).into_iter().flatten() {
                 meta::set_annotation(&mut new, key, text.as_str().unwrap_or_default());
+            }
+            if meta::annotations(binding).is_some() {
+                let errors = validate_changed_annotations(&new, pod);
+                if !errors.is_empty() {
+                    return Err(kind.invalid(name, &errors));
+                }
             }
             for (key, text) in meta::labels(binding).into_iter().flatten() {
                 meta::set_label(&mut new, key, text.as_str().unwrap_or_default());

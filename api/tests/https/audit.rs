@@ -213,7 +213,7 @@ async fn policies_and_pod_security_annotate_events() {
     let mut admin = audited.server.admin().await;
     let group = "/apis/admissionregistration.k8s.io/v1";
     let rule = json!({"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["podtemplates"]});
-    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}],
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}, {"expression": "1 > 2"}],
         "auditAnnotations": [{"key": "user", "valueExpression": "request.userInfo.username"}]});
     let binding = json!({"policyName": "p", "validationActions": ["Deny", "Audit"]});
     let metadata = json!({"name": "p", "labels": {"pod-security.kubernetes.io/audit": "baseline"}});
@@ -234,7 +234,10 @@ async fn policies_and_pod_security_annotate_events() {
     let events = audited.wait_for(path, accepted + 1).await;
     let annotation = |key: &str| events[accepted]["annotations"][key].as_str().unwrap_or_default();
     assert_eq!(annotation("p/user"), "admin");
-    assert!(annotation("validation.policy.admission.k8s.io/validation_failure").contains("failed expression: false"));
+    let failures = annotation("validation.policy.admission.k8s.io/validation_failure");
+    let failures: Vec<Value> = serde_json::from_str(failures).unwrap();
+    let messages = Vec::from_iter(failures.iter().map(|failure| &failure["message"]));
+    assert_eq!(messages, ["failed expression: false", "failed expression: 1 > 2"]);
     assert!(annotation("pod-security.kubernetes.io/audit-violations").contains("hostPID=true"));
 }
 

@@ -17,6 +17,37 @@ const MESSAGE_BYTES_MAX: usize = 5 << 10;
 const ANNOTATION_BYTES_MAX: usize = 10 << 10;
 /// Different values of one audit annotation, from bindings and parameters. Further ones are dropped.
 const ANNOTATION_VALUES_MAX: usize = 32;
+/// Length of the list of audited failures. A longer annotation would be cut, and no longer be JSON.
+const AUDITED_BYTES_MAX: usize = 60 << 10;
+
+/// The failures of all policies with the action `Audit`, which share one audit annotation. Once it is half full, further failures
+/// have no message, so that long messages cannot hide them.
+#[derive(Default)]
+pub(super) struct AuditedFailures {
+    encoded: Vec<String>,
+    bytes: usize,
+}
+
+impl AuditedFailures {
+    fn add(&mut self, mut failure: Value) {
+        let mut encoded = failure.to_string();
+        if self.bytes + encoded.len() > AUDITED_BYTES_MAX / 2 {
+            failure["message"] = "".into();
+            encoded = failure.to_string();
+        }
+        if self.bytes + encoded.len() <= AUDITED_BYTES_MAX {
+            self.bytes += encoded.len() + 1;
+            self.encoded.push(encoded);
+        }
+    }
+
+    pub(super) fn annotate(self, request: &Request<'_>) {
+        if !self.encoded.is_empty() {
+            let key = "validation.policy.admission.k8s.io/validation_failure";
+            request.annotate(|| (key.to_owned(), format!("[{}]", self.encoded.join(","))));
+        }
+    }
+}
 
 /// The result of one evaluation of a policy.
 #[derive(Default)]
@@ -36,7 +67,12 @@ struct Failure<'p> {
 
 /// # Errors
 /// The first denial.
-pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) -> Result<(), Status> {
+pub(super) async fn run(
+    request: &Request<'_>,
+    bound: &Bound,
+    object: &Value,
+    audited: &mut AuditedFailures,
+) -> Result<(), Status> {
     let policy = &*bound.policy;
     let deny = |binding: Option<&Binding>, reason: &str, message: &str| {
         let binding = binding.map(|binding| format!(" with binding '{}'", binding.name)).unwrap_or_default();
@@ -69,7 +105,7 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
                 }
             };
             for failure in findings.failures {
-                if act(request, binding, &failure) {
+                if act(request, binding, &failure, audited) {
                     denied.get_or_insert_with(|| deny(Some(binding), failure.reason, &failure.message));
                 }
             }
@@ -90,7 +126,8 @@ pub(super) async fn run(request: &Request<'_>, bound: &Bound, object: &Value) ->
 }
 
 /// Carries out the actions of a binding. Returns true if it denies the request.
-fn act(request: &Request<'_>, binding: &Binding, Failure { index, message, .. }: &Failure<'_>) -> bool {
+fn act(request: &Request<'_>, binding: &Binding, failure: &Failure<'_>, audited: &mut AuditedFailures) -> bool {
+    let Failure { index, message, .. } = failure;
     let Binding { name, policy, actions, .. } = binding;
     actions.iter().for_each(|action| metrics::admission::policy_failed(policy, name, action));
     let has = |wanted| actions.iter().any(|action| action == wanted);
@@ -99,10 +136,9 @@ fn act(request: &Request<'_>, binding: &Binding, Failure { index, message, .. }:
             "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"
         ));
     }
-    if has("Audit") {
-        let value = json!([{"message": message, "policy": policy, "binding": name, "expressionIndex": index,
-            "validationActions": actions}]);
-        request.annotate(|| ("validation.policy.admission.k8s.io/validation_failure".to_owned(), value.to_string()));
+    if has("Audit") && request.http.audit.is_some() {
+        audited.add(json!({"message": message, "policy": policy, "binding": name, "expressionIndex": index,
+            "validationActions": actions}));
     }
     has("Deny")
 }
@@ -156,5 +192,19 @@ fn message(validation: &Validation, values: &Activation<'_>) -> String {
         Some(text) if (1..=MESSAGE_BYTES_MAX).contains(&text.len()) && !text.contains('\n') => text.to_owned(),
         _ if validation.message.is_empty() => format!("failed expression: {}", validation.expression.source.trim()),
         _ => validation.message.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_messages_do_not_hide_later_audited_failures() {
+        let mut audited = AuditedFailures::default();
+        for index in 0..10_000 {
+            audited.add(json!({"message": "x".repeat(MESSAGE_BYTES_MAX), "expressionIndex": index}));
+        }
+        assert!(audited.encoded.len() > 500 && audited.encoded.join(",").len() <= AUDITED_BYTES_MAX);
     }
 }

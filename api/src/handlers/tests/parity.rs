@@ -206,6 +206,22 @@ async fn a_binding_also_works_at_its_legacy_path() {
 }
 
 #[tokio::test]
+async fn a_binding_cannot_add_annotations_that_an_update_of_the_pod_cannot_add() {
+    let server = Server::start().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    server.post(pods, &super::pod("a")).await.expect(201);
+    for (key, code) in [
+        ("container.apparmor.security.beta.kubernetes.io/missing", 422),
+        ("kubernetes.io/config.mirror", 422),
+        ("controller.kubernetes.io/pod-deletion-cost", 422),
+        ("example.com/other", 201),
+    ] {
+        let binding = json!({"metadata": {"name": "a", "annotations": {key: "x"}}, "target": {"name": "n"}});
+        assert_eq!(server.post(&format!("{pods}/a/binding"), &binding).await.code, code, "{key}");
+    }
+}
+
+#[tokio::test]
 async fn a_binding_needs_a_name_that_a_node_can_have() {
     let server = Server::start().await;
     let pods = "/api/v1/namespaces/default/pods";

@@ -201,9 +201,7 @@ impl Strategy for Pod {
             }
             Some("resize") => (resize::validate, "static pods cannot be resized"),
             _ => {
-                let mut errors = ErrorList::new();
-                annotations::validate_update(new, old, &mut errors);
-                validate_annotations(new, old, &mut errors);
+                let mut errors = validate_changed_annotations(new, old);
                 errors.append(self.validate_status_update(new, old));
                 return errors;
             }
@@ -309,6 +307,14 @@ fn validate_spec(object: &Value, errors: &mut ErrorList) {
             validate_image_spaces(container, &path.child(key).index(index), errors);
         }
     }
+}
+
+/// Validates the annotations of a pod after a write to its status or a Binding.
+pub(crate) fn validate_changed_annotations(new: &Value, old: &Value) -> ErrorList {
+    let mut errors = ErrorList::new();
+    annotations::validate_update(new, old, &mut errors);
+    validate_annotations(new, old, &mut errors);
+    errors
 }
 
 fn validate_annotations(object: &Value, old: &Value, errors: &mut ErrorList) {
