@@ -88,6 +88,14 @@ fn check_confirmed(archive: &Archive) -> Result<()> {
     archive.manifest().and_then(Manifest::defect).map_or(Ok(()), |defect| bail!(defect))
 }
 
+fn check_no_alarm(archive: &Archive) -> Result<()> {
+    if archive.manifest().is_some_and(|manifest| manifest.has_corrupt_alarm) {
+        check_confirmed(archive)
+    } else {
+        Ok(())
+    }
+}
+
 fn check_keys(archive: &Archive) -> Result<()> {
     attached::check(&archive.files()?)
 }
@@ -122,7 +130,7 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
 
 /// Fails if the new backup has a defect that the one in `file` does not have.
 fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
-    for check in [check_confirmed, check_keys] {
+    for check in [check_no_alarm, check_confirmed, check_keys] {
         if let Err(error) = check(new)
             && Archive::open(file).is_ok_and(|old| check(&old).is_ok())
         {

@@ -235,8 +235,8 @@ async fn check_quorum_is_lost(data_dir: &Path, store_dir: &Path) -> Result<()> {
              `raftsman member add` there. To split the cluster on purpose, add --force"
         ),
         Quorum::NewerMember(name) => bail!(
-            "{name:?} has newer data than this member: stop it, and run `raftsman member reset` there. To give up its newer writes, \
-             add --force"
+            "{name:?} has newer data than this member. Start this server again. If the cluster still has no quorum then, stop \
+             {name:?} and run `raftsman member reset` there. To give up its newer writes, add --force"
         ),
         Quorum::Unknown => bail!(
             "cannot check that the other members have lost their quorum: {} has no usable certificate to call them. Make sure that \
@@ -426,6 +426,24 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
         let error = reset(path("c"), false).await.unwrap_err();
         assert!(error.starts_with("\"b\" already runs another cluster"), "{error}");
         survivor.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn members_that_have_lost_their_data_do_not_prevent_a_reset() {
+        let folder = tempfile::tempdir().unwrap();
+        let (members, configs) = start_three(folder.path()).await;
+        for member in members {
+            member.shut_down().await;
+        }
+        let mut wiped = Vec::new();
+        for config in &configs[1..] {
+            std::fs::remove_dir_all(&config.data_dir).unwrap();
+            wiped.push(store::start(config.clone(), &daemon::Supervisor::new()).await.unwrap());
+        }
+        assert_eq!(reset(folder.path().join("a"), false).await, Ok(()));
+        for member in wiped {
+            member.shut_down().await;
+        }
     }
 
     // proves: DI-14

@@ -101,8 +101,8 @@ impl Resolver {
                 Lookup::Missing => (Vec::new(), RCODE::NameError),
                 Lookup::Unavailable => break,
                 Lookup::Foreign => {
-                    let Some(code) = self.add_foreign(owner, kind, transport, client, response).await else { break };
-                    return code;
+                    self.add_foreign(owner, kind, transport, client, response).await;
+                    return RCODE::NoError;
                 }
             };
             match &records[..] {
@@ -146,7 +146,7 @@ impl Resolver {
         }
     }
 
-    /// Adds the records of an alias's target outside the cluster. Returns the code for the response, or `None` if the lookup failed.
+    /// Adds the records of an alias's target outside the cluster, if they are available.
     async fn add_foreign(
         &self,
         target: Name<'_>,
@@ -154,25 +154,23 @@ impl Resolver {
         transport: Transport,
         client: IpAddr,
         response: &mut Packet<'_>,
-    ) -> Option<RCODE> {
+    ) -> Option<()> {
         let (name, mut query) = (target.to_string(), Packet::new_query(rand::random()));
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         query.questions.push(Question::new(target, kind, CLASS::IN.into(), false));
         *query.opt_mut() = Some(edns());
         let message = self.forwarder.forward(&name, &query.build_bytes_vec().ok()?, transport).await?;
-        let code =
-            header_buffer::rcode(&message).ok().filter(|code| [RCODE::NoError, RCODE::NameError].contains(code))?;
         // Each record is decoded and encoded again, and the target's server can release many responses at once.
         if message.len() > usize::from(PLAIN_BYTES_MAX) {
             let queue = self.turns.lock().queue_of(client);
             queue.wait_for_turn().await;
         }
-        let Some(foreign) = parse_foreign(&message) else { return Some(code) };
+        let foreign = parse_foreign(&message)?;
         if foreign.has_flags(PacketFlag::TRUNCATION) {
             response.set_flags(PacketFlag::TRUNCATION);
         }
         response.answers.extend(foreign.answers.into_iter().map(ResourceRecord::into_owned));
-        Some(code)
+        Some(())
     }
 
     fn resource<'a>(&self, owner: Name<'a>, record: &Record) -> ResourceRecord<'a> {

@@ -153,29 +153,6 @@ async fn stub_domains_are_forwarded_to_a_server_that_responds() {
 }
 
 #[tokio::test]
-async fn an_external_name_gets_the_error_of_its_target() {
-    use simple_dns::RCODE::{NameError, NoError, Refused, ServerFailure};
-    let (informers, resolver) = cluster();
-    let question = query("far@", TYPE::A);
-    let code = async || simple_dns::header_buffer::rcode(&resolver.respond(&question, Udp, CLIENT).await.unwrap());
-    assert_eq!(code().await.unwrap(), ServerFailure, "there is no server");
-
-    let upstream = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let stubs = json!({"corp": [upstream.local_addr().unwrap()]}).to_string();
-    informers.settings.apply(from_value(json!({"data": {"stubDomains": stubs}})).unwrap());
-    for (sent, wanted) in [(NoError, NoError), (NameError, NameError), (Refused, ServerFailure)] {
-        let respond = async {
-            let mut buffer = [0_u8; 512];
-            let sender = upstream.recv_from(&mut buffer).await.unwrap().1;
-            let mut response = Packet::new_reply(u16::from_be_bytes([buffer[0], buffer[1]]));
-            *response.rcode_mut() = sent;
-            upstream.send_to(&response.build_bytes_vec().unwrap(), sender).await.unwrap();
-        };
-        assert_eq!(tokio::join!(code(), respond).0.unwrap(), wanted);
-    }
-}
-
-#[tokio::test]
 async fn a_long_response_is_truncated_over_udp_only() {
     let (informers, resolver) = cluster();
     set_endpoints(&informers, (0..200).map(|host| json!({"addresses": [format!("10.42.0.{host}")]})).collect());

@@ -42,8 +42,6 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
     let own_last = recovered.state.applied().map(LogIdRecord::from).map_or((0, 0), |last| (last.term, last.index));
-    // A member that is still bootstrapping records the id of the log, so it must be the real one.
-    let greeting = Bytes::from(Greeting { log_id: recovered.log_id(), ..Greeting::default() }.encode_to_vec());
     let closed = tokio::task::spawn_blocking(move || recovered.close()).await;
     closed.map_err(|error| StartError::State(error.to_string()))?;
 
@@ -55,15 +53,17 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let transport = GrpcTransport::new(identity, tls);
     let targets: Vec<Target> =
         others.iter().map(|(id, node)| Target { id: **id, urls: node.peer_urls.clone() }).collect();
-    let call_all = |method: Method, request: Bytes| {
-        join_all(targets.iter().map(|target| transport.call(target, method, request.clone(), CALL_TIMEOUT)))
+    let call_all = |method: Method| {
+        join_all(targets.iter().map(|target| transport.call(target, method, Bytes::new(), CALL_TIMEOUT)))
     };
-    let (greetings, indexes) = join(call_all(Method::Greet, greeting), call_all(Method::ReadIndex, Bytes::new())).await;
-    // The id, the name and the last entry of each member that responded.
+    let (greetings, indexes) = join(call_all(Method::Greet), call_all(Method::ReadIndex)).await;
+    // The id, the name and the last entry of each member that responded. Those with an empty log take no part in consensus.
     let mut running = Vec::new();
     for ((id, node), response) in others.into_iter().zip(greetings) {
         match response.map(Greeting::decode) {
-            Ok(Ok(reply)) => running.push((*id, node.name.clone(), (reply.last_term, reply.last_index))),
+            Ok(Ok(reply)) if reply.bootstrapped => {
+                running.push((*id, node.name.clone(), (reply.last_term, reply.last_index)))
+            }
             Err(CallError::Rejected(reason)) if reason.starts_with(CLUSTER_MISMATCH) => {
                 return Ok(Quorum::OtherCluster(node.name.clone()));
             }

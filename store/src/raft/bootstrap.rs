@@ -152,7 +152,10 @@ impl Bootstrap {
         acknowledged: Option<LogId>,
     ) -> Result<Bytes, String> {
         let greeting = Greeting::decode(greeting.clone()).map_err(|error| error.to_string())?;
-        self.record_report(from, &greeting);
+        // `member reset` sends an empty greeting, which is no report of the caller's state.
+        if greeting != Greeting::default() {
+            self.record_report(from, &greeting);
+        }
         let held = LogId::new_term_index(greeting.last_term, greeting.last_index);
         let reply = Greeting {
             entries_lost: acknowledged.is_some_and(|last| last > held),

@@ -99,10 +99,6 @@ pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything:
 }
 
 impl Stopped {
-    pub(crate) fn log_id(&self) -> u64 {
-        self.log.id()
-    }
-
     /// Closes the files.
     pub(crate) fn close(self) {
         self.state.backend().close();

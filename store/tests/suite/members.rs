@@ -144,6 +144,22 @@ async fn a_removed_member_ends_with_the_reason_and_cannot_come_back() {
     assert_eq!(cluster.member(leader).status().term, term, "it caused an election");
 }
 
+#[tokio::test]
+async fn a_leader_that_was_cut_off_during_a_transfer_ends_after_its_removal() {
+    let cluster = Cluster::start(|config| config.listen_client_urls = vec!["http://127.0.0.1:0".into()]).await;
+    let old = cluster.leader().await;
+    put_at(&cluster.client(old), "key", "value").await;
+    let (id, other) = (cluster.id(old), (old + 1) % 3);
+    let channel = connect(cluster.member(old)).await;
+    cluster.net.cut(id);
+    let request = pb::MoveLeaderRequest { target_id: cluster.id(other) };
+    unary::<_, pb::MoveLeaderResponse>(&channel, "/etcdserverpb.Maintenance/MoveLeader", request).await.unwrap_err();
+    eventually("it is removed", || async { cluster.member(other).members().remove(id).await.ok() }).await;
+    cluster.net.heal();
+    let reason = eventually("it ends", || async { cluster.failure(old) }).await;
+    assert!(reason.contains("was removed from the cluster"), "{reason}");
+}
+
 // proves: ST-24
 #[tokio::test]
 async fn a_leader_that_is_removed_hands_over_and_ends() {

@@ -51,6 +51,20 @@ fn cut_off(cluster: &Cluster, member: usize) {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_renewal_fails_if_the_lease_is_revoked_while_it_waits_for_the_quorum() {
+    let (cluster, leading) = cluster_with_lease().await;
+    cluster.network.slow_down_method(Method::Append, Duration::from_millis(100));
+    let running = cluster.running(leading).unwrap();
+    let revocation = call(&running, running.store.lease_revoke(pb::LeaseRevokeRequest { id: LEASE }));
+    let renewal = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        renew(&cluster, leading).await
+    };
+    let (revoked, renewed) = tokio::join!(revocation, renewal);
+    assert_eq!((revoked.is_ok(), renewed), (true, Ok(0)));
+}
+
 /// Three members, and the number of their leader.
 async fn cluster_with_lease() -> (Cluster, usize) {
     let cluster = new_cluster(3, 19);

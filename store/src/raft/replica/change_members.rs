@@ -294,12 +294,14 @@ impl Replica {
                 }
             }
             let round = async {
+                // This includes a leader without a quorum. After a failed transfer it sends no heartbeats, so nothing else informs it.
+                let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
+                if is_alone && self.is_reported_as_removed().await {
+                    return Err(Removed);
+                }
                 if self.leadership.is_leader() {
                     self.complete_member_changes().await;
-                    return Ok(());
-                }
-                let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
-                if self.bootstrap.is_self_removed() || is_alone && self.is_reported_as_removed().await {
+                } else if self.bootstrap.is_self_removed() {
                     return Err(Removed);
                 }
                 Ok(())

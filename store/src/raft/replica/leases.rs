@@ -85,7 +85,9 @@ impl Replica {
             None if planted(Bug::RenewWithoutQuorum) => {}
             None => self.confirm(term).await?,
         }
-        Ok(Some(Some(renewal.ttl_seconds)))
+        // A client may have revoked the lease meanwhile.
+        let exists = self.state.mvcc().lease(id).is_some();
+        Ok(Some(Some(if exists { renewal.ttl_seconds } else { 0 })))
     }
 
     /// Confirms with a quorum that this member still leads in `term`.
