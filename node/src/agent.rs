@@ -6,6 +6,7 @@
 mod addresses;
 mod managers;
 mod orphans;
+mod placement;
 mod removals;
 mod statics;
 
@@ -241,6 +242,7 @@ struct Pods {
     shared: Arc<Shared>,
     /// `None` for simulated nodes.
     node: Option<OwnNode>,
+    node_read: placement::NodeRead,
     supervisor: Supervisor,
     /// By pod UID.
     workers: BTreeMap<String, Handle>,
@@ -276,7 +278,19 @@ impl Pods {
         }
         let (workers, running, undecoded) = (BTreeMap::new(), Locks::default(), BTreeSet::new());
         let removals = Removals::default();
-        Self { shared, node, statics, removals, supervisor, workers, running, listed: Vec::new(), undecoded, orphans }
+        Self {
+            shared,
+            node,
+            node_read: placement::NodeRead::default(),
+            statics,
+            removals,
+            supervisor,
+            workers,
+            running,
+            listed: Vec::new(),
+            undecoded,
+            orphans,
+        }
     }
 
     /// The watch is renewed after each `timeout`.
@@ -298,7 +312,10 @@ impl Pods {
                 Some(()) = until_known(unknown_node.clone()) => unknown_node = None,
                 // Admission needs the node's labels and taints.
                 event = stream.next(), if unknown_node.is_none() => match event {
-                    Some(Ok(event)) => self.event(event),
+                    Some(Ok(event)) => {
+                        self.read_node_if_excluding(&event).await;
+                        self.event(event);
+                    }
                     Some(Err(error)) => tracing::warn!(%error, "watch of the node's pods interrupted; resuming"),
                     None => return,
                 },
@@ -430,19 +447,17 @@ impl Pods {
         })
     }
 
-    /// Checks if a new pod can run on this node; see [`admission`]. A pod that already has container statuses was
-    /// admitted by an earlier run of the agent. Static pods run even on a full node.
+    /// Checks if a new pod can run on this node; see [`admission`]. Static pods run even on a full node.
     fn rejection(&self, key: &str, pod: &Pod) -> Option<Rejection> {
         let allowed = self.shared.options.real.as_ref().map_or(&[][..], |real| &real.kubelet.allowed_unsafe_sysctls);
         let forbidden = admission::sysctls::rejection(pod, allowed);
-        let is_admitted = pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some());
-        if forbidden.is_some() || is_admitted || is_static(pod) {
+        if forbidden.is_some() || is_admitted(pod) || is_static(pod) {
             return forbidden;
         }
         let mut others = self.shared.roster.active_with_requests();
         others.retain(|(other, _)| uid(other) != key);
         let others = others.iter().map(|(other, requests)| (&**other, &**requests));
-        let node = self.node.as_ref().and_then(|node| node.borrow().clone());
+        let node = self.node_for_admission();
         let allocatable = self.shared.options.allocatable();
         let of_state = self.shared.state.borrow().rejection(pod);
         of_state.or_else(|| admission::rejection(pod, others, &allocatable, node.as_deref()))
@@ -459,6 +474,11 @@ impl Pods {
             Err(_) => self.workers.values().for_each(|handle| handle.wake.notify_one()),
         }
     }
+}
+
+/// True if an earlier run of the agent has admitted the pod.
+fn is_admitted(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some())
 }
 
 #[cfg(test)]

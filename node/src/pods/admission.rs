@@ -39,6 +39,11 @@ pub fn rejection<'a>(
         .or_else(|| placement::untolerated_taint(pod, node?))
 }
 
+/// True if the labels or taints of the node exclude the pod.
+pub(crate) fn is_excluded(pod: &Pod, node: &Node) -> bool {
+    placement::affinity_mismatch(pod, node).is_some() || placement::untolerated_taint(pod, node).is_some()
+}
+
 fn insufficient_resource<'a>(
     requests: &Amounts,
     others: impl Iterator<Item = &'a Amounts> + Clone,
@@ -111,7 +116,7 @@ fn out_of(reason: &str, resource: &str, requested: i128, used: i128, capacity: i
     Rejection { reason: reason.to_owned(), message }
 }
 
-fn has_ended(pod: &Pod) -> bool {
+pub(crate) fn has_ended(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }

@@ -68,8 +68,13 @@ impl FakeApi {
 
     /// Sends a changed object to the watches of its resource.
     pub(crate) fn change(&self, resource: &'static str, object: Value) {
-        self.changed.lock().push((resource, object.clone()));
+        self.change_without_event(resource, object.clone());
         self.changes.send((resource, json!({"type": "MODIFIED", "object": object}))).expect("a watch");
+    }
+
+    /// Changes an object as if its watches lagged.
+    pub(crate) fn change_without_event(&self, resource: &'static str, object: Value) {
+        self.changed.lock().push((resource, object));
     }
 
     /// Sends the deletion of an object to the watches of its resource.

@@ -49,3 +49,19 @@ async fn a_rejected_pod_takes_no_resources_from_others() {
 async fn after_a_restart_new_pods_are_admitted_beside_the_running_ones() {
     assert_eq!(phase_beside("old", "20", json!({"containerStatuses": []})).await, "Failed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_rejected_for_its_node_selector_only_after_the_node_was_read_again() {
+    for (label, phase) in [("true", "Pending"), ("false", "Failed")] {
+        let mut selecting = pod("p");
+        selecting["spec"]["nodeSelector"] = json!({"gpu": "true"});
+        let api = FakeApi::new([("nodes", node())]);
+        let _agent = start_real_node(&api, &FaultyRuntime::new()).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        api.change_without_event("nodes", json!({"metadata": {"name": "n1", "labels": {"gpu": label}}}));
+        api.change("pods", selecting);
+        let first_phase = || api.writes().iter().find_map(|write| write.body["status"].get("phase").cloned());
+        until(|| first_phase().is_some()).await;
+        assert_eq!(first_phase().unwrap(), phase);
+    }
+}
