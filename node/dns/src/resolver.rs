@@ -146,7 +146,8 @@ impl Resolver {
         }
     }
 
-    /// Adds the records of an alias's target outside the cluster, if they are available.
+    /// Adds the records of an alias's target outside the cluster, if they are available. As in CoreDNS, errors of the target are not
+    /// passed on: musl gives up the whole lookup if only the AAAA query fails.
     async fn add_foreign(
         &self,
         target: Name<'_>,

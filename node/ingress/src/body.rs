@@ -8,6 +8,11 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Bytes that count as progress of an upload.
+const PROGRESS_BYTES_MIN: usize = 64 * 1024;
 
 /// The body of a request, which stays available for the next attempt if a connection fails before it is read.
 #[derive(Clone)]
@@ -17,7 +22,9 @@ struct Source {
     body: Incoming,
     /// Only HTTP/2 requests have one.
     reader: Option<Reader>,
-    forwarded_bytes: u64,
+    /// The start of the request, or the last time that a further [`PROGRESS_BYTES_MIN`] had been forwarded.
+    progress_at: Instant,
+    bytes_since_progress: usize,
 }
 
 /// Frees the unread HTTP/2 frames of a request when it ends. hyper keeps the body for as long as the endpoint does not read, even
@@ -26,11 +33,15 @@ pub(crate) struct Release(SharedBody);
 
 impl SharedBody {
     pub(crate) fn new(body: Incoming, reader: Option<Reader>) -> Self {
-        Self(Arc::new(Mutex::new(Some(Source { body, reader, forwarded_bytes: 0 }))))
+        Self(Arc::new(Mutex::new(Some(Source { body, reader, progress_at: Instant::now(), bytes_since_progress: 0 }))))
     }
 
-    pub(crate) fn forwarded_bytes(&self) -> u64 {
-        self.0.lock().as_ref().map_or(0, |source| source.forwarded_bytes)
+    /// Returns when the upload has made no progress for this time, also if it is complete.
+    pub(crate) async fn until_idle_for(&self, limit: Duration) {
+        let deadline = || self.0.lock().as_ref().map(|source| source.progress_at + limit);
+        while let Some(deadline) = deadline().filter(|deadline| *deadline > Instant::now()) {
+            tokio::time::sleep_until(deadline).await;
+        }
     }
 
     pub(crate) fn release_on_drop(&self) -> Release {
@@ -50,12 +61,15 @@ impl Body for SharedBody {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let mut source = self.0.lock();
-        let Some(Source { body, reader, forwarded_bytes }) = &mut *source else {
+        let Some(Source { body, reader, progress_at, bytes_since_progress }) = &mut *source else {
             return Poll::Ready(Some(Err(io::Error::other("the request has ended before its body"))));
         };
         let polled = Pin::new(&mut *body).poll_frame(context).map_err(io::Error::other);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            *forwarded_bytes += frame.data_ref().map_or(0, Bytes::len) as u64;
+            *bytes_since_progress += frame.data_ref().map_or(0, Bytes::len);
+            if *bytes_since_progress >= PROGRESS_BYTES_MIN {
+                (*progress_at, *bytes_since_progress) = (Instant::now(), 0);
+            }
         }
         match reader {
             // hyper reports a reset with NO_ERROR as a normal end.

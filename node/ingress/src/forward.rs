@@ -36,9 +36,8 @@ const RESERVED_REQUESTS: usize = 512;
 const BUSY_CLIENT_REQUESTS: usize = 16;
 /// Time in which the machine of an endpoint must acknowledge a connection or a repeatable request.
 const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(2);
-/// Time until the headers of the response. It begins again if [`PROGRESS_BYTES_MIN`] of the request were uploaded in it.
+/// Time until the headers of the response, counted from the last progress of the upload.
 const RESPONSE_MAX: Duration = Duration::from_secs(300);
-const PROGRESS_BYTES_MIN: u64 = 64 * 1024;
 /// Lifetime of unused connections to endpoints. Common servers close them after 5 s, and a request at that moment would fail.
 const IDLE_MAX: Duration = Duration::from_secs(4);
 const IDLE_PER_ENDPOINT_MAX: usize = 64;
@@ -102,7 +101,7 @@ impl Forwarder {
         let (mut response, claim) = tokio::select! {
             biased;
             sent = self.send(&request, &body, &target) => sent?,
-            () = until_stalled(&body) => return Err(StatusCode::GATEWAY_TIMEOUT),
+            () = body.until_idle_for(RESPONSE_MAX) => return Err(StatusCode::GATEWAY_TIMEOUT),
         };
         // The version of the endpoint must not end the client's connection.
         *response.version_mut() = http::Version::HTTP_11;
@@ -151,19 +150,6 @@ impl Forwarder {
             self.endpoints.record_failure(endpoint);
         }
         Err(status)
-    }
-}
-
-/// Returns after the first period of [`RESPONSE_MAX`] in which the upload has made too little progress, or was already complete.
-async fn until_stalled(body: &SharedBody) {
-    let mut earlier_bytes = 0;
-    loop {
-        tokio::time::sleep(RESPONSE_MAX).await;
-        let bytes = body.forwarded_bytes();
-        if bytes < earlier_bytes + PROGRESS_BYTES_MIN {
-            return;
-        }
-        earlier_bytes = bytes;
     }
 }
 

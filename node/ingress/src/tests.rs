@@ -64,7 +64,7 @@ async fn listen_as_endpoint(informers: &Informers) -> TcpListener {
 /// Forwards a request of [`CLIENT`] to an endpoint that sends `rest` after its status line.
 async fn forwarded(rest: &str) -> (Forwarder, Response<BoxBody<Bytes, hyper::Error>>) {
     let (forwarder, listener) = forwarder().await;
-    let request = Request::get("http://shop.test/").body(body_of(&listener, "").await).unwrap();
+    let request = Request::get("http://shop.test/").body(open_body(&listener, 0).await.0).unwrap();
     let (response, ()) = tokio::join!(forwarder.respond(request, PEER), async { drop(respond(&listener, rest).await) });
     (forwarder, response)
 }
@@ -91,13 +91,13 @@ async fn respond(listener: &TcpListener, rest: &str) -> TcpStream {
     stream
 }
 
-/// Returns the body of a response, because only hyper can create an `Incoming`.
-async fn body_of(listener: &TcpListener, text: &str) -> SharedBody {
+/// Returns a body of this length, and the stream that supplies it. It is that of a response, because only hyper can create an `Incoming`.
+async fn open_body(listener: &TcpListener, bytes: usize) -> (SharedBody, TcpStream) {
     let client = Client::builder(TokioExecutor::new()).build_http::<String>();
     let uri: http::Uri = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
-    let rest = format!("Content-Length: {}\r\n\r\n{text}", text.len());
-    let (response, _) = tokio::join!(client.get(uri), respond(listener, &rest));
-    SharedBody::new(response.unwrap().into_body(), None)
+    let length = format!("Content-Length: {bytes}\r\n\r\n");
+    let (response, stream) = tokio::join!(client.get(uri), respond(listener, &length));
+    (SharedBody::new(response.unwrap().into_body(), None), stream)
 }
 
 /// Sets a new certificate in the Secret. Returns an HTTP/2 client that trusts only this one.

@@ -151,30 +151,30 @@ async fn an_upload_that_is_reset_without_an_error_is_incomplete() {
     }
 }
 
+/// A request begins, uploads some bytes after 200 s, and gets its response some time after that.
 #[tokio::test]
 async fn a_request_times_out_only_after_five_minutes_without_progress_of_its_upload() {
-    for (bytes, periods, status) in [(64 << 10, 1, 200), (64 << 10, 2, 504), (100, 1, 504)] {
+    for (bytes, seconds, status) in [(64 << 10, 290, 200), (64 << 10, 310, 504), (100, 110, 504)] {
         let (forwarder, listener) = forwarder().await;
-        let body = body_of(&listener, &format!("{}$", "x".repeat(bytes))).await;
+        let (body, mut client) = open_body(&listener, bytes + 1).await;
         let request = Request::post("http://shop.test/").body(body).unwrap();
-        let mut response = std::pin::pin!(forwarder.respond(request, PEER));
-        let receive = async {
-            let mut stream = tokio::io::BufReader::new(listener.accept().await.unwrap().0);
-            while stream.read_u8().await.unwrap() != b'$' {}
-            stream
+        let respond_late = async {
+            let mut endpoint = tokio::io::BufReader::new(listener.accept().await.unwrap().0);
+            endpoint.read_u8().await.unwrap();
+            skip_seconds(200).await;
+            client.write_all(format!("{}$", "x".repeat(bytes)).as_bytes()).await.unwrap();
+            while endpoint.read_u8().await.unwrap() != b'$' {}
+            skip_seconds(seconds).await;
+            // Fails if the request has timed out.
+            endpoint.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.ok();
         };
-        let mut endpoint = tokio::select! {
-            stream = receive => stream,
-            early = &mut response => panic!("{}", early.status()),
-        };
-        tokio::time::pause();
-        let timed_out = tokio::time::timeout(periods * Duration::from_secs(301), &mut response).await;
-        tokio::time::resume();
-        endpoint.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
-        let response = match timed_out {
-            Ok(response) => response,
-            Err(_) => response.await,
-        };
-        assert_eq!(response.status(), status, "{bytes} bytes, {periods} periods");
+        let (response, ()) = tokio::join!(forwarder.respond(request, PEER), respond_late);
+        assert_eq!(response.status(), status, "{bytes} bytes, {seconds} s");
     }
+}
+
+async fn skip_seconds(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
 }

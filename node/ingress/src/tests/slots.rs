@@ -31,7 +31,7 @@ async fn a_namespace_gets_only_a_part_of_the_reusable_connections() {
         let ingress = json!({"metadata": metadata, "spec": {"rules": [rule(namespace, "Prefix", "/", "web")]}});
         ingresses.push(from_value(ingress).unwrap());
     }
-    let (forwarder, body) = (Forwarder::new(informers, &Supervisor::new()), body_of(&listener, "").await);
+    let (forwarder, body) = (Forwarder::new(informers, &Supervisor::new()), open_body(&listener, 0).await.0);
     *forwarder.routes.write() = Routes::new(ingresses);
     let send = async |client: u8, host: &str, upgrade: &str| {
         let request = Request::post("/").header("host", host).header("upgrade", upgrade).body(body.clone()).unwrap();
