@@ -158,10 +158,11 @@ impl Controller {
     /// True if the server has a version of the node's Lease that was not seen before, because the informer lags. An error counts as
     /// no renewal, so that an unreadable Lease cannot keep a dead node ready.
     async fn has_missed_renewal(&self, node: &str) -> bool {
+        // Before the request, during which the informer can catch up.
+        let cached = self.context.informers.node_leases.index().get(&Key::new(NODE_LEASES, node));
         let leases: Api<Lease> = Api::namespaced(self.client.clone(), NODE_LEASES);
         let Ok(lease) = leases.get_metadata(node).await else { return false };
         let version = lease.metadata.resource_version;
-        let cached = self.context.informers.node_leases.index().get(&Key::new(NODE_LEASES, node));
         let read_before = self.read_leases.lock().insert(node.to_owned(), version.clone()).flatten();
         version != read_before && cached.is_none_or(|cached| cached.metadata.resource_version != version)
     }
@@ -442,6 +443,21 @@ mod tests {
             controller.reconcile(&Key::new("", "n")).await.unwrap();
             assert_eq!(server.get(NODE).unwrap()["status"]["conditions"][0]["status"], ready);
             tokio::time::advance(controller.context.options.node_monitor_grace_period * 2).await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_that_the_informer_had_before_it_was_read_is_no_renewal() {
+        const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
+        let server = Server::with([(LEASE, json!({"metadata": {"name": "n", "namespace": NODE_LEASES}}))]);
+        for is_cached_before in [true, false] {
+            let controller = controller_with(testing::context(&server.client()));
+            let mut renewed = std::pin::pin!(controller.has_missed_renewal("n"));
+            if !is_cached_before {
+                assert!(futures::poll!(&mut renewed).is_pending());
+            }
+            controller.context.informers.node_leases.apply(typed(server.get(LEASE).unwrap()));
+            assert_eq!(renewed.await, !is_cached_before);
         }
     }
 }
