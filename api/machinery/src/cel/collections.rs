@@ -12,6 +12,8 @@ pub enum List<'a> {
     Json(&'a Vec<Value>, &'a Type),
     /// The items and [`Val::depth`].
     Built(Rc<Vec<Val<'a>>>, usize),
+    /// As `Built`, for a set or map list that items were added to.
+    Extended(Rc<(Vec<Val<'a>>, &'a Identity)>, usize),
 }
 
 #[derive(Clone, Debug)]
@@ -33,8 +35,15 @@ pub(super) enum Key<'v> {
 
 impl<'a> Val<'a> {
     pub fn list(items: Vec<Self>) -> Self {
+        Self::list_with_identity(items, &Identity::Position)
+    }
+
+    pub(super) fn list_with_identity(items: Vec<Self>, identity: &'a Identity) -> Self {
         let depth = 1 + items.iter().map(Self::depth).max().unwrap_or(0);
-        Self::List(List::Built(Rc::new(items), depth))
+        Self::List(match identity {
+            Identity::Position => List::Built(Rc::new(items), depth),
+            _ => List::Extended(Rc::new((items, identity)), depth),
+        })
     }
 
     /// # Errors
@@ -92,6 +101,7 @@ impl<'a> List<'a> {
         match self {
             Self::Json(items, _) => items.len(),
             Self::Built(items, _) => items.len(),
+            Self::Extended(list, _) => list.0.len(),
         }
     }
 
@@ -102,6 +112,7 @@ impl<'a> List<'a> {
             Self::Json(items, of) if *of == ESCAPED => Ok(Val::escaped(&items[index])),
             Self::Json(items, _) => Ok(Val::json(&items[index])),
             Self::Built(ref items, _) => Ok(items[index].clone()),
+            Self::Extended(ref list, _) => Ok(list.0[index].clone()),
         }
     }
 
@@ -118,6 +129,7 @@ impl<'a> List<'a> {
     pub(super) fn identity(&self) -> &'a Identity {
         match *self {
             Self::Json(_, Type::List(_, identity)) => identity,
+            Self::Extended(ref list, _) => list.1,
             _ => &Identity::Position,
         }
     }

@@ -145,7 +145,8 @@ impl<'a> Val<'a> {
     /// Levels of nesting that expressions have created.
     pub(super) fn depth(&self) -> usize {
         match self {
-            Self::List(List::Built(_, depth)) | Self::Map(Map::Built(_, depth) | Map::WithDefault(_, depth)) => *depth,
+            Self::List(List::Built(_, depth) | List::Extended(_, depth))
+            | Self::Map(Map::Built(_, depth) | Map::WithDefault(_, depth)) => *depth,
             Self::Optional(Some(value)) => 1 + value.depth(),
             _ => 0,
         }

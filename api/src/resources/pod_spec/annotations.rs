@@ -38,7 +38,7 @@ pub(crate) fn drop_obsolete(object: &mut Value) {
 }
 
 /// Validates the annotations of a pod or template. `stored` is the metadata of a pod before an update, or null. If its deletion cost
-/// is invalid, as a Binding can make it, the cost is not validated.
+/// is invalid, as in an imported pod, the cost is not validated.
 pub(crate) fn validate(metadata: &Value, stored: &Value, spec: &Value, path: &Path, errors: &mut ErrorList) {
     let annotation = |name: &str| metadata["annotations"][name].as_str();
     if let Some(value) = annotation(MIRROR).filter(|_| text(spec, "nodeName").is_empty()) {

@@ -67,7 +67,7 @@ impl Strategy for ResourceSlice {
     }
 
     fn field_labels(&self) -> &'static [&'static str] {
-        &["spec.driver", "spec.nodeName"]
+        &["spec.driver", "spec.nodeName", "spec.pool.name"]
     }
 
     fn indexed_fields(&self) -> &'static [&'static str] {
@@ -78,7 +78,8 @@ impl Strategy for ResourceSlice {
         let spec = &object["spec"];
         smallvec![
             ("spec.driver", text(spec, "driver").to_owned()),
-            ("spec.nodeName", text(spec, "nodeName").to_owned())
+            ("spec.nodeName", text(spec, "nodeName").to_owned()),
+            ("spec.pool.name", text(&spec["pool"], "name").to_owned())
         ]
     }
 

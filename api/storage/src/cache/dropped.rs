@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 /// Number of values that are remembered. When there are more, all are forgotten.
 const VALUES_MAX: usize = 16_384;
-/// Longer values are cut, so they can share an entry. The node name in a Binding is not validated.
+/// Longer values are cut, so they can share an entry. The node name of an older pod can have any length.
 const VALUE_BYTES_MAX: usize = 253;
 
 pub(super) struct Dropped {

@@ -106,7 +106,7 @@ fn concatenate<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
             None => items.push(item),
         }
     }
-    Ok(Val::list(items))
+    Ok(Val::list_with_identity(items, first.identity()))
 }
 
 fn size<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {

@@ -229,7 +229,7 @@ impl Pods {
 
     /// `None` for a node without pods: clients can send names of nodes that do not exist, which must not fill the cache.
     fn find_or_add(&self, name: &str) -> Option<Arc<Node>> {
-        // The node name in a Binding is not validated.
+        // A stored pod can have any node name from an earlier Binding.
         if name.len() > SUBDOMAIN_BYTES_MAX || self.count(name) == 0 {
             return None;
         }

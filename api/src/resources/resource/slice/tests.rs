@@ -130,3 +130,9 @@ fn repeated_values_and_a_step_beyond_the_capacity_are_rejected() {
         assert_eq!(errors, [format!("spec.devices[0].capacity[memory].requestPolicy.{error}")]);
     }
 }
+
+#[test]
+fn slices_can_be_selected_by_their_pool() {
+    assert!(ResourceSlice.field_labels().contains(&"spec.pool.name"));
+    assert!(ResourceSlice.fields(&slice(json!({}))).contains(&("spec.pool.name", "n".to_owned())));
+}
