@@ -242,7 +242,7 @@ struct Pods {
     shared: Arc<Shared>,
     /// `None` for simulated nodes.
     node: Option<OwnNode>,
-    node_read: placement::NodeRead,
+    node_read: Option<placement::NodeRead>,
     supervisor: Supervisor,
     /// By pod UID.
     workers: BTreeMap<String, Handle>,
@@ -281,7 +281,7 @@ impl Pods {
         Self {
             shared,
             node,
-            node_read: placement::NodeRead::default(),
+            node_read: None,
             statics,
             removals,
             supervisor,
@@ -457,7 +457,7 @@ impl Pods {
         let mut others = self.shared.roster.active_with_requests();
         others.retain(|(other, _)| uid(other) != key);
         let others = others.iter().map(|(other, requests)| (&**other, &**requests));
-        let node = self.node_for_admission();
+        let node = self.node_for_admission(pod);
         let allocatable = self.shared.options.allocatable();
         let of_state = self.shared.state.borrow().rejection(pod);
         of_state.or_else(|| admission::rejection(pod, others, &allocatable, node.as_deref()))

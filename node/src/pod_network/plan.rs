@@ -149,7 +149,7 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 /// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
 /// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
 ///
-/// Linux accepts packets for the address of the DNS server on every link, so other machines could use it without a rule.
+/// Linux accepts packets for the address of the DNS server on every link, so a rule drops the queries of other machines.
 fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr>) -> String {
     let family = |address: IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n");

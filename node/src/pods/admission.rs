@@ -7,6 +7,7 @@ mod placement;
 pub(crate) mod sysctls;
 
 use super::observed::long_running;
+use super::plan::is_terminal;
 use super::resources;
 use super::unsupported::Rejection;
 use crate::options::Capacity;
@@ -28,7 +29,7 @@ pub fn rejection<'a>(
     capacity: &Capacity,
     node: Option<&Node>,
 ) -> Option<Rejection> {
-    let others = others.filter(|(other, _)| !has_ended(other));
+    let others = others.filter(|(other, _)| !is_terminal(other));
     let requests = pod.spec.as_ref().map(resources::requests).unwrap_or_default();
     let used = others.clone().map(|(_, requests)| requests);
     placement::os_mismatch(pod)
@@ -114,11 +115,6 @@ fn out_of(reason: &str, resource: &str, requested: i128, used: i128, capacity: i
         "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
     );
     Rejection { reason: reason.to_owned(), message }
-}
-
-pub(crate) fn has_ended(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 fn request(requests: &Amounts, name: &str) -> i128 {

@@ -65,3 +65,18 @@ async fn a_pod_is_rejected_for_its_node_selector_only_after_the_node_was_read_ag
         assert_eq!(first_phase().unwrap(), phase);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_rejected_pods_share_one_read_of_the_node() {
+    let api = FakeApi::new([("nodes", node())]);
+    let _agent = start_real_node(&api, &FaultyRuntime::new()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let reads = api.reads();
+    for number in 0..10 {
+        let mut selecting = pod(&format!("p{number}"));
+        selecting["spec"]["nodeSelector"] = json!({"gpu": "true"});
+        api.change("pods", selecting);
+    }
+    until(|| api.writes().iter().filter(|write| write.body["status"]["phase"] == "Failed").count() >= 10).await;
+    assert_eq!(api.reads() - reads, 1);
+}
