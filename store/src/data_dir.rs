@@ -249,7 +249,7 @@ impl IdentityFile {
 fn read(directory: &Path) -> io::Result<Option<Record>> {
     match fs::read(directory.join(IDENTITY_FILE)) {
         Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
-            let remedy = "put back a copy of it, replace this member, or restore the cluster from a backup";
+            let remedy = format!("put back a copy of it, or {}", store_wal::REMEDY);
             io::Error::new(io::ErrorKind::InvalidData, format!("{IDENTITY_FILE} is damaged: {error}; {remedy}"))
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

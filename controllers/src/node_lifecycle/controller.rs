@@ -161,7 +161,11 @@ impl Controller {
         // Before the request, during which the informer can catch up.
         let cached = self.context.informers.node_leases.index().get(&Key::new(NODE_LEASES, node));
         let leases: Api<Lease> = Api::namespaced(self.client.clone(), NODE_LEASES);
-        let Ok(lease) = leases.get_metadata(node).await else { return false };
+        let read = leases.get_metadata(node).await;
+        let Ok(lease) = read.inspect_err(|error| tracing::debug!(node, %error, "failed to read the Lease of a node"))
+        else {
+            return false;
+        };
         let version = lease.metadata.resource_version;
         let read_before = self.read_leases.lock().insert(node.to_owned(), version.clone()).flatten();
         version != read_before && cached.is_none_or(|cached| cached.metadata.resource_version != version)

@@ -65,7 +65,7 @@ impl Save {
         let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
-        warn_if_unconfirmed(&archive);
+        warn_if_incomplete(&archive);
         let files = archive.files()?;
         warn_if_keys_are_lacking(&files);
         if files.iter().any(|file| file.name == SETTINGS_FILE) && !data_dir.join(SETTINGS_FILE).exists() {
@@ -78,22 +78,18 @@ impl Save {
     }
 }
 
-pub(crate) fn warn_if_unconfirmed(archive: &Archive) {
-    if let Err(error) = check_confirmed(archive) {
+pub(crate) fn warn_if_incomplete(archive: &Archive) {
+    if let Err(error) = check_complete(archive) {
         eprintln!("warning: {error}");
     }
 }
 
-fn check_confirmed(archive: &Archive) -> Result<()> {
+fn check_complete(archive: &Archive) -> Result<()> {
     archive.manifest().and_then(Manifest::defect).map_or(Ok(()), |defect| bail!(defect))
 }
 
 fn check_no_alarm(archive: &Archive) -> Result<()> {
-    if archive.manifest().is_some_and(|manifest| manifest.has_corrupt_alarm) {
-        check_confirmed(archive)
-    } else {
-        Ok(())
-    }
+    if archive.manifest().is_some_and(|manifest| manifest.has_corrupt_alarm) { check_complete(archive) } else { Ok(()) }
 }
 
 fn check_keys(archive: &Archive) -> Result<()> {
@@ -130,7 +126,8 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
 
 /// Fails if the new backup has a defect that the one in `file` does not have.
 fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
-    for check in [check_no_alarm, check_confirmed, check_keys] {
+    // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
+    for check in [check_no_alarm, check_complete, check_keys] {
         if let Err(error) = check(new)
             && Archive::open(file).is_ok_and(|old| check(&old).is_ok())
         {
@@ -194,7 +191,7 @@ impl Verify {
                 println!("files     {}", if files.is_empty() { "none".to_owned() } else { files.join(" ") });
             }
         }
-        check_confirmed(&archive)?;
+        check_complete(&archive)?;
         has_keys
     }
 }

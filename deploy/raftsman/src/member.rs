@@ -208,8 +208,12 @@ impl Common {
                     survivor.name, survivor.restored.keys
                 );
                 println!("the old data is in {}", survivor.old_data.display());
-                println!("the other servers are shut out: stop them, move their data away, and join again");
-                println!("keep their folders node/, images/ and backups/: node/ has the files of local volumes");
+                println!(
+                    "the other servers are shut out: stop them, clear their data directories, and join them again"
+                );
+                println!(
+                    "to clear one, move everything out of it except node/ (it has the files of local volumes), images/ and backups/"
+                );
             }
         }
         Ok(())
@@ -441,6 +445,11 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
             wiped.push(store::start(config.clone(), &daemon::Supervisor::new()).await.unwrap());
         }
         assert_eq!(reset(folder.path().join("a"), false).await, Ok(()));
+        // A report in the greeting would make them agree to a new bootstrap at once.
+        for config in &configs[1..] {
+            let identity = std::fs::read(config.data_dir.join("identity.json")).unwrap();
+            assert!(serde_json::from_slice::<serde_json::Value>(&identity).unwrap()["bootstrap"].is_null());
+        }
         for member in wiped {
             member.shut_down().await;
         }

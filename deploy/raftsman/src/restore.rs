@@ -5,7 +5,7 @@
 mod settings;
 mod staging;
 
-use crate::backup::{SETTINGS_FILE, attached, warn_if_keys_are_lacking, warn_if_unconfirmed};
+use crate::backup::{SETTINGS_FILE, attached, warn_if_incomplete, warn_if_keys_are_lacking};
 use crate::config;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -104,7 +104,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// Prints the result and the next steps. `origin` is set if there are other members to restore.
 fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin: Option<Origin>, is_server: bool) {
-    warn_if_unconfirmed(archive);
+    warn_if_incomplete(archive);
     let dir = arguments.data_dir.display();
     println!("restored {} keys of revision {} to {dir}", restored.keys, archive.revision());
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);

@@ -36,7 +36,7 @@ impl SharedBody {
         Self(Arc::new(Mutex::new(Some(Source { body, reader, progress_at: Instant::now(), bytes_since_progress: 0 }))))
     }
 
-    /// Returns when the upload has made no progress for this time, also if it is complete.
+    /// Waits until the upload has made no progress for `limit`. The time keeps running after the upload is complete.
     pub(crate) async fn until_idle_for(&self, limit: Duration) {
         let deadline = || self.0.lock().as_ref().map(|source| source.progress_at + limit);
         while let Some(deadline) = deadline().filter(|deadline| *deadline > Instant::now()) {

@@ -6,6 +6,7 @@ use rocksdb::{
 };
 use std::io;
 use std::path::Path;
+use store_wal::REMEDY;
 
 use super::columns::Column;
 
@@ -90,7 +91,7 @@ impl Database {
         for table in listed.iter().map(|table| path.join(table.name.trim_start_matches('/'))) {
             if !table.try_exists()? {
                 return Err(io::Error::other(format!(
-                    "{} is missing, or the MANIFEST file beside it is truncated: replace this member, or restore a backup",
+                    "{} is missing, or the MANIFEST file beside it is truncated: {REMEDY}",
                     table.display()
                 )));
             }
@@ -250,7 +251,7 @@ fn check_current_file(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "{} is missing: write one line to it with the name of the MANIFEST file beside it, replace this member, or restore a backup",
+        "{} is missing: write one line to it with the name of the MANIFEST file beside it, or {REMEDY}",
         current.display()
     )))
 }

@@ -151,9 +151,18 @@ async fn a_leader_that_was_cut_off_during_a_transfer_ends_after_its_removal() {
     put_at(&cluster.client(old), "key", "value").await;
     let (id, other) = (cluster.id(old), (old + 1) % 3);
     let channel = connect(cluster.member(old)).await;
-    cluster.net.cut(id);
-    let request = pb::MoveLeaderRequest { target_id: cluster.id(other) };
-    unary::<_, pb::MoveLeaderResponse>(&channel, "/etcdserverpb.Maintenance/MoveLeader", request).await.unwrap_err();
+    let net = Arc::downgrade(&cluster.net);
+    cluster.net.observe(move |_, method| {
+        if let Some(net) = net.upgrade().filter(|_| method == Method::TransferLeader) {
+            net.cut(id);
+        }
+    });
+    eventually("the transfer has begun and failed", || async {
+        let request = pb::MoveLeaderRequest { target_id: cluster.id(other) };
+        let moved = unary::<_, pb::MoveLeaderResponse>(&channel, "/etcdserverpb.Maintenance/MoveLeader", request).await;
+        moved.unwrap_err().message().contains("leader transfer took too long").then_some(())
+    })
+    .await;
     eventually("it is removed", || async { cluster.member(other).members().remove(id).await.ok() }).await;
     cluster.net.heal();
     let reason = eventually("it ends", || async { cluster.failure(old) }).await;

@@ -20,7 +20,7 @@ const ANNOTATION_VALUES_MAX: usize = 32;
 /// Length of the list of audited failures. A longer annotation would be cut, and no longer be JSON.
 const AUDITED_BYTES_MAX: usize = 60 << 10;
 
-/// The failures of all policies with the action `Audit`, which share one audit annotation. Once it is half full, further failures
+/// The failures of all bindings with the action `Audit`, which share one audit annotation. Once it is half full, further failures
 /// have no message, so that long messages cannot hide them.
 #[derive(Default)]
 pub(super) struct AuditedFailures {

@@ -75,7 +75,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     super::write_snapshot(&contents, &staging.path().join(SNAPSHOT_FILE))?;
     staging.commit().context("the exported data cannot be moved to its place")?;
 
-    backup::warn_if_unconfirmed(&archive);
+    backup::warn_if_incomplete(&archive);
     println!("exported {} objects of revision {} to {}", contents.pairs.len(), archive.revision(), dir.display());
     print_flags(&config, is_encrypted.then(|| dir.join("pki").join(ENCRYPTION_FILE)));
     Ok(())

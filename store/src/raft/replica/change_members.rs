@@ -294,7 +294,8 @@ impl Replica {
                 }
             }
             let round = async {
-                // This includes a leader without a quorum. After a failed transfer it sends no heartbeats, so nothing else informs it.
+                // `leader_id` is also `None` on a leader without a quorum. After a failed transfer it sends no heartbeats, so it
+                // must ask the others if it was removed.
                 let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
                 if is_alone && self.is_reported_as_removed().await {
                     return Err(Removed);

@@ -22,6 +22,7 @@ impl Replica {
     async fn apply_read_index(&self) -> Result<(), Error> {
         loop {
             match self.read_index().await {
+                // The usual case needs no subscription.
                 Ok(index) if self.state.applied().is_some_and(|applied| applied.index >= index) => return Ok(()),
                 Ok(index) => {
                     self.state.wait_applied(index).await;
