@@ -165,10 +165,12 @@ impl Controller {
             }
             attached.extend(attachment.status.iter().filter(|status| status.attached).map(|_| volume.unique_name()));
         }
-        if let Some(node) = node.as_ref().filter(|_| attached != reported) {
+        let needs_check = !detach.is_empty() && !node.as_deref().is_some_and(has_out_of_service_taint);
+        if let Some(node) = node.as_ref().filter(|_| attached != reported || needs_check) {
             // The status is written before detaching, so that the kubelet starts no new mounts. The patch fails if the node
-            // has changed, because `volumesInUse` may then be outdated. For a node that is out of service only the UID is checked;
-            // otherwise its kubelet could block the detach by constantly updating the status.
+            // has changed, because `volumesInUse` may then be outdated. So it is sent even if the list seems unchanged.
+            // For a node that is out of service only the UID is checked; otherwise its kubelet could block the detach by
+            // constantly updating the status.
             let metadata = match has_out_of_service_taint(node) {
                 true => json!({ "uid": node.metadata.uid }),
                 false => json!({ "resourceVersion": node.metadata.resource_version }),

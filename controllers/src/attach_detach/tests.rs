@@ -214,3 +214,22 @@ async fn an_attachment_whose_volume_is_gone_is_deleted_after_its_pod() {
         assert_eq!(writes_after_wait().await, Vec::from_iter(deletion));
     }
 }
+
+#[tokio::test]
+async fn a_volume_is_not_detached_from_a_node_whose_copy_is_outdated() {
+    const NODE: &str = "/api/v1/nodes/c";
+    let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+    let mut node = json!({"metadata": {"name": "c", "annotations": annotations}});
+    let (server, path) = (Server::with([(NODE, node.clone())]), format!("{ATTACHMENTS}/{ON_C}"));
+    let context = context(&server.client());
+    context.informers.nodes.apply(typed(server.get(NODE).unwrap()));
+    node["status"] = json!({"volumesInUse": [UNIQUE_NAME]});
+    server.put(NODE, node);
+    let volume: PersistentVolume =
+        typed(json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "b", "volumeHandle": "a"}}}));
+    server.put(&path, json!(Volume::of(&volume).unwrap().attachment("c")));
+    context.informers.attachments.apply(typed(server.get(&path).unwrap()));
+    context.informers.volumes.apply(volume);
+    let outcome = Controller::new(&context).reconcile(&Key::new("", "c")).await;
+    assert!(outcome.is_err() && server.get(&path).is_some());
+}
