@@ -1,11 +1,14 @@
-//! Reads the Node from the API server before its labels or taints reject a pod. The rejection is final, and the watch of the Node
-//! can lag behind the scheduler.
+//! Provides the Node for the admission of a pod. A rejection is final, and the watch of the Node can lag behind the scheduler.
+//! So the Node is read from the API server before its labels or taints reject a pod, and devices are taken from their plugins.
 
 use super::{Decoded, Pods, is_admitted};
+use crate::node::state::State;
 use crate::pods::admission::is_excluded;
 use crate::pods::observed::uid;
 use crate::pods::plan::is_terminal;
+use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource;
 use kube::Api;
 use kube::runtime::watcher::Event;
 use std::sync::Arc;
@@ -27,11 +30,13 @@ pub(super) struct NodeRead {
 }
 
 impl Pods {
-    /// The watched Node, or the one that was read if the watched one excludes the pod.
+    /// The watched Node, or the one that was read if the watched one excludes the pod. It has at least the devices that are healthy now.
     pub(super) fn node_for_admission(&self, pod: &Pod) -> Option<Arc<Node>> {
         let watched = self.node.as_ref()?.borrow().clone()?;
         let read = self.node_read.as_ref().and_then(|read| read.node.clone());
-        Some(read.filter(|_| is_excluded(pod, &watched)).unwrap_or(watched))
+        let mut node = read.filter(|_| is_excluded(pod, &watched)).unwrap_or(watched);
+        add_healthy_devices(&mut node, &self.shared.state.borrow());
+        Some(node)
     }
 
     /// Reads the Node if the watched one excludes a new pod of this event, unless the last read can be reused.
@@ -57,5 +62,16 @@ impl Pods {
         }
         let reused_until = Instant::now() + REUSE_MIN + began.elapsed() * REUSE_FACTOR;
         self.node_read = Some(NodeRead { node: read.ok().map(Arc::new), reused_until });
+    }
+}
+
+/// Raises the allocatable amounts that are below those of the device plugins, as after the restart of a plugin.
+fn add_healthy_devices(node: &mut Arc<Node>, state: &State) {
+    for (name, count) in &state.devices {
+        let listed = node.status.as_ref().and_then(|status| status.allocatable.as_ref()?.get(name)?.0.parse().ok());
+        if listed.is_some_and(|listed: Quantity| i128::from(listed.value()) < i128::from(count.healthy)) {
+            let allocatable = Arc::make_mut(node).status.get_or_insert_default().allocatable.get_or_insert_default();
+            allocatable.insert(name.clone(), resource::Quantity(count.healthy.to_string()));
+        }
     }
 }

@@ -80,3 +80,20 @@ async fn many_rejected_pods_share_one_read_of_the_node() {
     until(|| api.writes().iter().filter(|write| write.body["status"]["phase"] == "Failed").count() >= 10).await;
     assert_eq!(api.reads() - reads, 1);
 }
+
+#[tokio::test]
+async fn a_pod_gets_healthy_devices_that_the_watched_node_does_not_show_yet() {
+    let root = tempfile::tempdir().unwrap();
+    let shared = Arc::new(orphans::tests::shared(root.path(), &FaultyRuntime::new()));
+    let node = json!({"metadata": {"name": "n1"}, "status": {"allocatable": {"a.io/gpu": "0"}}});
+    let node = watch::channel(Some(Arc::new(serde_json::from_value(node).unwrap()))).1;
+    let pods = Pods::new(Arc::clone(&shared), Some(node), Supervisor::new());
+    let mut requesting = pod("p");
+    requesting["spec"]["containers"][0]["resources"] = json!({"requests": {"a.io/gpu": "2"}});
+    let requesting = serde_json::from_value(requesting).unwrap();
+    for (healthy, is_rejected) in [(1, true), (2, false)] {
+        let count = crate::node::state::DeviceCount { capacity: 2, healthy };
+        shared.state.send_modify(|state| state.devices = [("a.io/gpu".to_owned(), count)].into());
+        assert_eq!(pods.rejection("p", &requesting).is_some(), is_rejected);
+    }
+}
