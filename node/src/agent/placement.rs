@@ -30,7 +30,8 @@ pub(super) struct NodeRead {
 }
 
 impl Pods {
-    /// The watched Node, or the one that was read if the watched one excludes the pod. It has at least the devices that are healthy now.
+    /// The watched Node, or the one that was read if the watched one excludes the pod.
+    /// Its listed amounts of devices are at least those that are healthy now.
     pub(super) fn node_for_admission(&self, pod: &Pod) -> Option<Arc<Node>> {
         let watched = self.node.as_ref()?.borrow().clone()?;
         let read = self.node_read.as_ref().and_then(|read| read.node.clone());
