@@ -53,7 +53,8 @@ pub enum StartError {
     /// A reset would create an empty cluster.
     #[error(
         "this member has never received the data of its cluster, so a reset would create an empty one; reset another member, \
-         restore a backup, or empty this data directory to begin again"
+         or restore a backup; to begin again, empty this data directory, but on a server keep the folders node/, images/ and \
+         backups/: node/ has the files of local volumes"
     )]
     NoData,
     /// The random ids that belong to the log are lost.

@@ -42,8 +42,7 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
     let own_last = recovered.state.applied().map(LogIdRecord::from).map_or((0, 0), |last| (last.term, last.index));
-    let closed = tokio::task::spawn_blocking(move || recovered.close()).await;
-    closed.map_err(|error| StartError::State(error.to_string()))?;
+    recovered.close_async().await?;
 
     let tls = membership.get_node(&identity.member_id).and_then(|node| tls(&node.name));
     let others: Vec<_> = membership.nodes().filter(|(id, _)| **id != identity.member_id).collect();

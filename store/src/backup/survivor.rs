@@ -41,9 +41,7 @@ async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
     let membership = recovered.state.position().membership;
     if membership.nodes().next().is_none() {
-        tokio::task::spawn_blocking(move || recovered.close())
-            .await
-            .map_err(|error| failed(io::Error::other(error)))?;
+        recovered.close_async().await?;
         return Err(StartError::NoData);
     }
     let node = membership.get_node(&identity.member_id).cloned();
@@ -97,7 +95,7 @@ pub async fn force_new_cluster(config: &Config) -> Result<Option<Survivor>, Star
     let (lock, identity) = data_dir::claim_stopped(data_dir)?;
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
     let is_alone = recovered.is_complete && recovered.state.position().membership.nodes().count() == 1;
-    tokio::task::spawn_blocking(move || recovered.close()).await.map_err(|error| failed(io::Error::other(error)))?;
+    recovered.close_async().await?;
     drop(lock);
     let own = config.members().into_iter().find(|(name, _)| *name == config.name);
     let urls = own.map(|(_, urls)| urls).unwrap_or_default();

@@ -99,6 +99,11 @@ pub(crate) async fn recover_offline(config: &Config, member_id: u64, everything:
 }
 
 impl Stopped {
+    /// As [`Self::close`], on a thread for blocking work.
+    pub(crate) async fn close_async(self) -> Result<(), StartError> {
+        tokio::task::spawn_blocking(move || self.close()).await.map_err(|error| StartError::State(error.to_string()))
+    }
+
     /// Closes the files.
     pub(crate) fn close(self) {
         self.state.backend().close();

@@ -15,11 +15,11 @@ impl Replica {
         if self.leadership.is_alone_and_ready() || planted(Bug::ReadWithoutLeader) {
             return Ok(());
         }
-        tokio::time::timeout(REQUEST_TIMEOUT, self.apply_read_index()).await.map_err(|_| Error::TIMEOUT)?
+        tokio::time::timeout(REQUEST_TIMEOUT, self.wait_for_confirmed_index()).await.map_err(|_| Error::TIMEOUT)?
     }
 
     /// Retries until a leader confirms an index, and waits until that is applied.
-    async fn apply_read_index(&self) -> Result<(), Error> {
+    async fn wait_for_confirmed_index(&self) -> Result<(), Error> {
         loop {
             match self.read_index().await {
                 // The usual case needs no subscription.
