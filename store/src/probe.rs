@@ -37,8 +37,6 @@ pub enum Bug {
     AcknowledgeBeforeDisk,
     /// A vote counts as durable before it is on disk.
     VoteBeforeDisk,
-    /// A leader continues in its term after a restart, although it may have lost entries that it had sent.
-    ResumeLeadership,
     /// A vote is given to a candidate whose log is shorter.
     VoteForShorterLog,
     /// A linearizable read does not ask the leader.

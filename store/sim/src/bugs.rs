@@ -6,7 +6,6 @@ use store_simulated::probe::Bug;
 pub const ALL: &[Bug] = &[
     Bug::AcknowledgeBeforeDisk,
     Bug::VoteBeforeDisk,
-    Bug::ResumeLeadership,
     Bug::VoteForShorterLog,
     Bug::ReadWithoutLeader,
     Bug::ReuseReadIndex,

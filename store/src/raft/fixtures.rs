@@ -2,7 +2,7 @@
 //! sample: name, then the bytes in hexadecimal. Existing lines are never changed: a changed record is a new one.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use store_types::etcdserverpb::{AlarmMember, PutRequest, PutResponse};
 use store_types::{Command, CommandResponse, Operation};
@@ -67,7 +67,7 @@ fn messages() -> Vec<(&'static str, Bytes)> {
         leader_commit: None,
     };
     let mut vote = VoteRequest::new(Vote::new(4, 2), Some(id()));
-    vote.leadership_transfer = true;
+    vote.leadership_transfer_from = Some(Vote::new_committed(3, 1));
     let granted = VoteResponse { vote: Vote::new(4, 2), vote_granted: true, last_log_id: Some(id()) };
     let transfer: TransferLeaderRequest<TypeConfig> =
         TransferLeaderRequest::new(Vote::new_committed(3, 1), 2, Some(id()));
@@ -87,8 +87,8 @@ fn messages() -> Vec<(&'static str, Bytes)> {
     let forwarded: ForwardResponse = (8, vec![Ok(CommandResponse::Put(PutResponse::default())), Err(error)]);
     vec![
         ("append", encode_append(&append)),
-        ("append-answer/partial", encode(&AppendReply::from(AppendEntriesResponse::PartialSuccess(Some(id()))))),
-        ("append-answer/higher", encode(&AppendReply::from(AppendEntriesResponse::HigherVote(Vote::new(4, 2))))),
+        ("append-answer/partial", encode(&AppendReply::Partial(Some(id().into())))),
+        ("append-answer/higher", encode(&AppendReply::from(&Err(AppendError::HigherVote(Vote::new(4, 2)))))),
         ("vote", encode(&VoteMessage::from(&vote))),
         ("vote-answer", encode(&VoteReply::from(&granted))),
         ("transfer", encode(&transfer)),

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::failed_leader::SilentLeader;
 use super::state_machine::Raft;
-use super::types::{LogId, TypeConfig};
+use super::types::{LogId, TypeConfig, Vote};
 use crate::peer::Target;
 use crate::state::{State, Suspension};
 use crate::watch_channel as watch;
@@ -37,8 +37,21 @@ pub(crate) struct Leadership {
     contact: Contact,
     election_timeout: Duration,
     lost: watch::Sender<bool>,
+    announced: watch::Sender<Option<Role>>,
+    role: watch::Receiver<Option<Role>>,
     /// [`Self::established_term`] when [`Self::changed`] last returned.
     reported_term: Option<u64>,
+}
+
+/// The part of openraft's server metrics that background tasks wait for. The metrics themselves also change with every message from the
+/// leader, which would wake each of these tasks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Role {
+    vote: Vote,
+    state: ServerState,
+    leader: Option<u64>,
+    membership: Option<LogId>,
+    committed_membership: Option<LogId>,
 }
 
 /// Time of the last message from the leader, or of the election of this member.
@@ -58,6 +71,7 @@ impl Contact {
 impl Leadership {
     pub(crate) fn new(raft: &Raft, state: Arc<State>, election_timeout: Duration) -> Self {
         let (applied, suspension) = (state.subscribe_applied(), state.subscribe_suspension());
+        let announced = watch::Sender::new(None);
         Self {
             metrics: raft.server_metrics(),
             data_metrics: raft.data_metrics(),
@@ -67,6 +81,8 @@ impl Leadership {
             contact: Contact::default(),
             election_timeout,
             lost: watch::Sender::new(false),
+            role: announced.subscribe(),
+            announced,
             reported_term: None,
         }
     }
@@ -171,7 +187,11 @@ impl Leadership {
     }
 
     pub(crate) fn term(&self) -> u64 {
-        self.metrics.borrow_watched().vote.leader_id().term
+        self.vote().leader_id().term
+    }
+
+    pub(super) fn vote(&self) -> Vote {
+        self.metrics.borrow_watched().vote
     }
 
     /// The term in which this member leads and may make decisions from its state. `None` while it is suspended.
@@ -193,18 +213,30 @@ impl Leadership {
         self.state.applied().is_some_and(|applied| has_newest_state(&self.metrics.borrow_watched(), applied))
     }
 
-    /// Waits until the leader, the suspension or [`Self::ready_term`] changes. Can also return without a change.
+    /// Wakes the callers of [`Self::changed`] if the [`Role`] has changed. Must be called after each change of the server metrics.
+    pub(super) fn announce_role(&self) {
+        let role = {
+            let metrics = self.metrics.borrow_watched();
+            Some(Role {
+                vote: metrics.vote,
+                state: metrics.state,
+                leader: metrics.current_leader,
+                membership: *metrics.membership_config.log_id(),
+                committed_membership: *metrics.committed_membership_config.log_id(),
+            })
+        };
+        self.announced.send_if_modified(|known| std::mem::replace(known, role) != role);
+    }
+
+    /// Waits until the leader, the members, the suspension or [`Self::ready_term`] changes. Can also return without a change.
     pub(crate) async fn changed(&mut self) {
         // A new leader waits for the first entry of its term. This uses `reported_term`, not the current state: another thread may
         // have applied that entry just after the caller read `ready_term`.
         let waits_for_apply = self.is_leader() && self.reported_term != Some(self.term());
         tokio::select! {
             biased;
-            result = self.metrics.changed() => if result.is_err() {
-                // Consensus has stopped; nothing will change any more.
-                std::future::pending::<()>().await;
-            },
-            // The sender lives in the state: the wait cannot fail.
+            // The senders live in self and in the state: these waits cannot fail.
+            _ = self.role.changed() => {}
             _ = self.suspension.changed() => {}
             result = self.applied.changed(), if waits_for_apply => if result.is_err() {
                 std::future::pending::<()>().await;
@@ -232,7 +264,7 @@ fn is_only_voter(metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::types::{Membership, Node, StoredMembership, Vote};
+    use super::super::types::{Membership, Node, StoredMembership};
     use super::*;
     use futures::FutureExt;
     use openraft::type_config::TypeConfigExt;
@@ -250,11 +282,13 @@ mod tests {
             vote: Vote::new_committed(2, 1),
             state: ServerState::Leader,
             current_leader: Some(1),
+            last_leader_contact: None,
             membership_config: Arc::clone(&membership),
             committed_membership_config: membership,
         });
         let (_data_metrics, data_metrics) =
             TypeConfig::watch_channel(openraft::metrics::RaftDataMetrics::<TypeConfig>::default());
+        let announced = watch::Sender::new(None);
         let mut leadership = Leadership {
             metrics,
             data_metrics,
@@ -264,6 +298,8 @@ mod tests {
             contact: Contact::default(),
             election_timeout: Duration::from_secs(1),
             lost: watch::Sender::new(false),
+            role: announced.subscribe(),
+            announced,
             reported_term: None,
         };
         let apply = |term: u64, index: u64| {
@@ -290,6 +326,7 @@ mod tests {
                 vote: Vote::new_committed(2, 1),
                 state: ServerState::Leader,
                 current_leader: Some(1),
+                last_leader_contact: None,
                 membership_config: Arc::clone(&membership),
                 committed_membership_config: membership,
             };
@@ -312,6 +349,7 @@ mod tests {
                 vote: Vote::new_committed(1, id),
                 state: ServerState::Leader,
                 current_leader: Some(id),
+                last_leader_contact: None,
                 membership_config: Arc::clone(&membership),
                 committed_membership_config: membership,
             })

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use store_client::Error;
 
-use super::types::{Joined, Membership, Node};
+use super::types::{ChangeMembers, Joined, Membership, Node};
 use crate::config::MemberRules;
 
 /// Learners that become voters by themselves. Each copies the whole state from the leader.
@@ -72,11 +72,15 @@ pub(super) enum Step {
     Transfer,
     /// Wait until the previous change is committed, or until more members have acknowledged a message, and plan again.
     Wait,
-    /// Leave the joint consensus of the previous change, and plan again.
+    /// Apply [`leave_joint`], and plan again.
     LeaveJoint,
 }
 
-pub(super) type ChangeMembers = openraft::ChangeMembers<u64, Node>;
+/// The second entry of a change by joint consensus. Only leaders of older releases begin such a change.
+pub(super) fn leave_joint() -> ChangeMembers {
+    // Every change of the voters starts from the last set, and drops the others.
+    ChangeMembers::AddVoterIds(BTreeSet::new())
+}
 
 /// The cluster as its leader sees it.
 pub(super) struct View<'a> {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
@@ -120,7 +120,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         if !request.entries.is_empty() && self.log.will_purge_after(request.prev_log_id) {
             // openraft purges no entry that it is sending. After this error it checks the log again, and sends a snapshot.
             return Err(RPCError::Network(NetworkError::new(&TooFarBehind(self.target.id))));
@@ -138,7 +138,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             self.metrics.network().update_peer(self.target.id, |series| series.round_trip_seconds.observe(seconds));
         }
         let reply: AppendReply = codec::decode(&reply).map_err(malformed)?;
-        Ok(reply.into())
+        reply.into_result(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
     async fn vote(
@@ -238,29 +238,40 @@ pub(crate) fn decode_append(message: &Bytes, supported: u8) -> Result<AppendEntr
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendReply {
     Success,
+    /// No release sends this. It keeps the numbers of the following variants.
     Partial(Option<LogIdRecord>),
+    /// The follower lacks the entry before those of the request.
     Conflict,
     HigherVote(VoteRecord),
 }
 
-impl From<AppendEntriesResponse<TypeConfig>> for AppendReply {
-    fn from(response: AppendEntriesResponse<TypeConfig>) -> Self {
-        match response {
-            AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(upto.map(Into::into)),
-            AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote((&vote).into()),
+/// A response that no follower can give to the request.
+#[derive(Debug, thiserror::Error)]
+#[error("the response does not match the append")]
+struct UnexpectedReply;
+
+impl From<&AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: &AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            // Without the hint, the leader finds the last common entry by a binary search.
+            Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
-    fn from(reply: AppendReply) -> Self {
-        match reply {
-            AppendReply::Success => Self::Success,
-            AppendReply::Partial(upto) => Self::PartialSuccess(upto.map(Into::into)),
-            AppendReply::Conflict => Self::Conflict,
-            AppendReply::HigherVote(vote) => Self::HigherVote(vote.into()),
+impl AppendReply {
+    /// Adds the log positions, which only the request has.
+    fn into_result(
+        self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, UnexpectedReply> {
+        match (self, request.prev_log_id) {
+            (Self::Success, _) => Ok(Ok(request.last_log_id())),
+            (Self::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Self::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            (Self::Conflict, None) | (Self::Partial(_), _) => Err(UnexpectedReply),
         }
     }
 }
@@ -270,6 +281,7 @@ impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
 pub(crate) struct VoteMessage {
     vote: VoteRecord,
     last: Option<LogIdRecord>,
+    /// True if the leader of the previous term has asked the candidate to take over.
     leadership_transfer: bool,
 }
 
@@ -278,16 +290,23 @@ impl From<&VoteRequest<TypeConfig>> for VoteMessage {
         Self {
             vote: (&request.vote).into(),
             last: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
-impl From<VoteMessage> for VoteRequest<TypeConfig> {
-    fn from(message: VoteMessage) -> Self {
-        let mut request = Self::new(message.vote.into(), message.last.map(Into::into));
-        request.leadership_transfer = message.leadership_transfer;
-        request
+impl VoteMessage {
+    /// The request as a member with the vote `own` sees it.
+    ///
+    /// A transfer ends the lease only of the leader that began it. The message does not name that leader, but a successor campaigns in
+    /// the next term, and a term has only one leader.
+    pub(crate) fn into_request(self, own: Vote) -> VoteRequest<TypeConfig> {
+        let follows_previous_leader = own.is_committed() && self.vote.term.checked_sub(1) == Some(own.leader_id().term);
+        VoteRequest {
+            vote: self.vote.into(),
+            last_log_id: self.last.map(Into::into),
+            leadership_transfer_from: (self.leadership_transfer && follows_previous_leader).then_some(own),
+        }
     }
 }
 
@@ -363,5 +382,24 @@ impl From<TransferReply> for TransferLeaderResponse<TypeConfig> {
                 actual: actual.map(Into::into),
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_ends_the_lease_only_of_the_leader_that_began_it() {
+        let leader = Vote::new_committed(3, 1);
+        let authorized_by = |from: Option<Vote>, own: Vote| {
+            let sent = VoteRequest { vote: Vote::new(4, 2), last_log_id: None, leadership_transfer_from: from };
+            VoteMessage::from(&sent).into_request(own).leadership_transfer_from
+        };
+        assert_eq!(authorized_by(Some(leader), leader), Some(leader));
+        assert_eq!(authorized_by(None, leader), None, "a regular election");
+        assert_eq!(authorized_by(Some(leader), Vote::new_committed(2, 3)), None, "it follows an older leader");
+        assert_eq!(authorized_by(Some(leader), Vote::new_committed(4, 3)), None, "it follows a newer leader");
+        assert_eq!(authorized_by(Some(leader), Vote::new(3, 3)), None, "it follows no leader");
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::config::Config;
 use crate::error::StartError;
-use crate::probe::{Bug, planted};
 
 /// Entries in one message to a follower; the byte limit of a read is usually met first.
 const ENTRIES_PER_MESSAGE_MAX: u64 = 256;
@@ -23,10 +22,9 @@ pub(crate) fn settings(config: &Config, cluster_id: u64) -> Result<Arc<openraft:
         election_timeout_min: election_timeout_max / 2,
         election_timeout_max,
         enable_pre_vote: Some(true),
-        // Followers may hold, and have committed, entries that the leader sent before its own disk had them. A leader that
-        // lost those in a crash and went on in the same term would write others in their place. Its read indexes could
-        // also be too low, since the committed position on disk is only a hint.
-        enable_leader_restore: Some(planted(Bug::ResumeLeadership)),
+        // Otherwise a restarted leader campaigns at once: without a pre-vote, which interrupts its successor, and even if it is
+        // suspended.
+        enable_leader_restore: Some(false),
         // A leader that lost its quorum falls silent, so that the others may elect; shortest value that is allowed.
         quorum_loss_probe_interval: Some(2 * election_timeout_max),
         // A follower that runs on an older copy of its data gets the lost entries again. Members of the simulation never lose

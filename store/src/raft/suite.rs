@@ -1,8 +1,10 @@
 //! openraft's own tests of log stores, with the log and the state machine of this store.
 //!
-//! Three of its tests do not fit: `snapshot_meta`, `transfer_snapshot` and `get_initial_state_re_apply_committed` expect that a
-//! snapshot is made when it is requested. Here it is the state of the last flush, and its files are sent by `snapshot`. A fourth,
-//! `last_applied_state`, leaves out an entry, which this state machine rejects.
+//! Some of its tests do not fit:
+//!
+//! - `snapshot_meta`, `transfer_snapshot`, `get_initial_state_re_apply_committed` and `get_initial_state_last_log_lt_sm_past_snapshot`
+//!   expect that a snapshot is made when it is requested. Here it is the state of the last flush, and its files are sent by `snapshot`.
+//! - `last_applied_state` and `get_initial_state_log_ids` leave out entries, which this state machine rejects.
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -73,7 +75,8 @@ async fn the_state_machine_passes_the_tests_of_openraft() {
         get_initial_state_without_init get_initial_state_membership_from_empty_log_and_sm
         get_initial_state_membership_from_sm_inlog_is_smaller get_initial_state_membership_from_log_insm_is_smaller
         get_initial_state_with_state get_initial_state_last_log_gt_sm get_initial_state_last_log_lt_sm
-        get_initial_state_inverted_log_order get_initial_state_conflict_at_same_index get_initial_state_log_ids
+        get_initial_state_inverted_log_order get_initial_state_conflict_at_same_index
+        get_initial_state_sm_lt_purged
         snapshot_meta_optional apply_single apply_multiple
     }
 }

@@ -23,6 +23,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers;
     type Payload = Payload;
     type Entry = openraft::Entry<alias::CommittedLeaderIdOf<Self>, Payload>;
     type AsyncRuntime = super::runtime::Runtime;
@@ -40,8 +42,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type Entry = alias::EntryOf<TypeConfig>;
-pub(crate) type Payload = openraft::EntryPayload<Batch, u64, Node>;
+pub(crate) type Payload = openraft::EntryPayload<Batch, Membership>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
+pub(crate) type ChangeMembers = openraft::impls::ChangeMembers<u64, Node>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 

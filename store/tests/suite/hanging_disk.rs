@@ -9,8 +9,8 @@ use store::{Config, start};
 use store_wal::disk::RealDisk;
 use tokio::sync::watch;
 
-/// One for each member; false while its disk hangs.
-static GATES: LazyLock<[watch::Sender<bool>; 3]> = LazyLock::new(|| std::array::from_fn(|_| watch::Sender::new(true)));
+/// One for each member of two clusters; false while its disk hangs.
+static GATES: LazyLock<[watch::Sender<bool>; 6]> = LazyLock::new(|| std::array::from_fn(|_| watch::Sender::new(true)));
 
 /// Opens the gate of a member when it is dropped. Otherwise a failed test would wait forever for the log to close.
 struct Hang(usize);
@@ -21,9 +21,9 @@ impl Drop for Hang {
     }
 }
 
-fn use_gated_disk(config: &mut Config) {
+fn use_gated_disk<const FIRST_GATE: usize>(config: &mut Config) {
     let index: usize = config.name.trim_start_matches('m').parse().unwrap();
-    let disk = Arc::new(GatedDisk { inner: RealDisk::default(), open: GATES[index].subscribe() });
+    let disk = Arc::new(GatedDisk { inner: RealDisk::default(), open: GATES[FIRST_GATE + index].subscribe() });
     config.log_environment = Some(store_wal::Environment { disk, ..Default::default() });
     config.disk_stall_timeout = Duration::from_secs(1);
     config.listen_metrics_urls = vec!["http://127.0.0.1:0".into()];
@@ -39,7 +39,7 @@ async fn until_stall_metric(cluster: &Cluster, index: usize, expected: f64) {
 
 #[tokio::test]
 async fn a_leader_whose_log_hangs_is_replaced_and_catches_up_later() {
-    let cluster = Cluster::start(use_gated_disk).await;
+    let cluster = Cluster::start(use_gated_disk::<0>).await;
     let old = cluster.leader().await;
     let hang = Hang(old);
     GATES[old].send_replace(false);
@@ -57,6 +57,21 @@ async fn a_leader_whose_log_hangs_is_replaced_and_catches_up_later() {
         (cluster.member(old).status().revision >= revision).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_follower_whose_log_hangs_does_not_count_for_the_removal_of_another() {
+    let cluster = Cluster::start(use_gated_disk::<3>).await;
+    let leader = cluster.leader().await;
+    let (hanging, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+    let _hang = Hang(3 + hanging);
+    GATES[3 + hanging].send_replace(false);
+    put_at(&cluster.client(leader), "a", "1").await;
+    until_stall_metric(&cluster, hanging, 1.0).await;
+
+    let removed = cluster.member(leader).members().remove(cluster.id(healthy)).await;
+    assert_eq!(removed.err(), Some(store_client::Error::UNHEALTHY));
+    put_at(&cluster.client(leader), "a", "2").await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use crate::channel::*;
 use crate::support::*;
 use std::fs;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use store::StartError;
 use store::peer::Method;
 use store_client::{Error, Store};
@@ -68,7 +68,7 @@ async fn one_member_becomes_three_and_five_while_it_serves() {
     assert_eq!(count(&cluster.client(leader)).await, written);
 }
 
-/// Until then the old voters need a quorum of their own, so an operator must not stop one of them.
+/// Until then the next leader can undo the promotion, so an operator must not stop one of the old voters.
 #[tokio::test]
 async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
     let mut cluster = Cluster::of(1, |config| config.election_timeout = LIMIT);
@@ -82,12 +82,14 @@ async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
     }
     let entries = cluster.net.hold(Method::Append, Some(cluster.id(learner)), false, 0);
     let (members, before) = (cluster.member(0).members(), cluster.member(0).status().last_index);
+    let passed = AtomicUsize::new(0);
     let listing = async {
         let has_begun = || async {
-            // The promotion needs a response to a heartbeat. A single permit is too little for its two entries.
+            // The promotion needs a response to a heartbeat. Only calls that arrived before its entry may pass.
+            let reached = entries.reached.load(Ordering::SeqCst);
             let is_proposed = cluster.member(0).status().last_index > before;
-            if !is_proposed && entries.permits.available_permits() == 0 {
-                entries.permits.add_permits(1);
+            if !is_proposed {
+                entries.permits.add_permits(reached - passed.swap(reached, Ordering::SeqCst));
             }
             is_proposed.then_some(())
         };

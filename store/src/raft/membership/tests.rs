@@ -222,6 +222,14 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
 }
 
 #[test]
+fn leaving_a_joint_consensus_completes_its_change() {
+    use openraft::membership::RaftMembershipEdit as _;
+    let joint = Membership::new_with_defaults(vec![(1..=4).collect(), (1..=3).collect()], 1..=5);
+    let left = leave_joint().apply(&joint, false).unwrap();
+    assert_eq!(left, Membership::new_with_defaults(vec![(1..=3).collect()], [5]));
+}
+
+#[test]
 fn the_rules_can_allow_more_learners_and_changes_that_risk_the_quorum() {
     let rules = MemberRules { learners_max: 2, is_strict: false };
     let learners = [(8, joined(5, false)), (9, joined(6, false))];

@@ -18,8 +18,9 @@ use crate::error::Removed;
 use crate::peer::{CallError, Method, Target};
 use crate::raft::codec;
 use crate::raft::forward::WireError;
-use crate::raft::membership::{ChangeMembers, MemberChange, Step, View, plan};
+use crate::raft::membership::{MemberChange, Step, View, leave_joint, plan};
 use crate::raft::records::VERSION_WITH_JOINED;
+use crate::raft::types::ChangeMembers;
 
 /// How often the leader checks for learners that have caught up, and a member without a leader if it was removed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -134,7 +135,7 @@ impl Replica {
                     return Ok(Changed { id: change.member(), index });
                 }
                 Step::Wait => {}
-                Step::LeaveJoint => self.leave_joint(deadline).await?,
+                Step::LeaveJoint => drop(self.apply_change(leave_joint(), deadline).await?),
                 Step::Change(changes) => {
                     let id = match &changes {
                         ChangeMembers::AddNodes(nodes) => nodes.keys().next().copied().unwrap_or_default(),
@@ -157,11 +158,6 @@ impl Replica {
     /// database.
     fn may_change_members(&self) -> bool {
         self.leadership.is_leader() && !self.state.is_suspended()
-    }
-
-    /// Proposes the second entry of a change of the voters, if the first one is committed.
-    async fn leave_joint(&self, deadline: Instant) -> Result<(), Error> {
-        self.apply_change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await.map(drop)
     }
 
     /// Proposes a membership and waits until it is committed. `None` if another change is under way.
@@ -281,7 +277,7 @@ impl Replica {
     /// Follows the members of the cluster: their addresses, the removal of this one, and, as the leader, learners that have
     /// caught up. Fails if this member was removed.
     pub(super) async fn follow_members(&self, stop: CancellationToken) -> Result<(), Removed> {
-        let mut metrics = self.raft.server_metrics();
+        let (metrics, mut leadership) = (self.raft.server_metrics(), self.leadership());
         loop {
             {
                 let applied = self.state.position().membership;
@@ -294,8 +290,7 @@ impl Replica {
                 }
             }
             let round = async {
-                // `leader_id` is also `None` on a leader without a quorum. After a failed transfer it sends no heartbeats, so it
-                // must ask the others if it was removed.
+                // `leader_id` is also `None` on a leader without a quorum, which must ask the others if it was removed.
                 let is_alone = self.leadership.leader_id().is_none() && self.bootstrap.is_done();
                 if is_alone && self.is_reported_as_removed().await {
                     return Err(Removed);
@@ -315,8 +310,7 @@ impl Replica {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
-                // An error means that consensus has ended.
-                changed = metrics.changed() => if changed.is_err() { return Ok(()) },
+                () = leadership.changed() => {}
                 () = sleep(CHECK_INTERVAL) => {}
             }
         }
@@ -348,7 +342,7 @@ impl Replica {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (promotable, is_joint) = self.view(|view| (view.promotable(), view.is_joint()));
         if is_joint && let Ok(_one_at_a_time) = self.changing_members.try_lock() {
-            if let Err(error) = self.leave_joint(deadline).await {
+            if let Err(error) = self.apply_change(leave_joint(), deadline).await {
                 tracing::info!(%error, "failed to complete a change of the members; retrying");
             }
         } else if let Some(id) = promotable

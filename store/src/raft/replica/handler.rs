@@ -1,8 +1,8 @@
 //! Dispatches the calls of other members.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
-use std::time::Duration;
+use openraft::raft::{AppendError, VoteRequest};
+use std::time::{Duration, Instant};
 
 use super::Replica;
 use crate::peer::{Handler, Method};
@@ -10,6 +10,7 @@ use crate::probe::{Bug, planted};
 use crate::raft::codec;
 use crate::raft::network::{self, AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply};
 use crate::raft::snapshot::Message;
+use crate::raft::stall::Stalled;
 use crate::raft::types::TypeConfig;
 
 const PAUSED: &str = "this member is paused: its disk is almost full";
@@ -47,11 +48,15 @@ impl Replica {
                     }
                     return Err(PAUSED.into());
                 }
+                // openraft acknowledges a heartbeat without waiting for the disk, so the leader would count on this member.
+                if request.entries.is_empty() && self.stall.check(Instant::now()) == Err(Stalled::Write) {
+                    return Err(Stalled::Write.to_string());
+                }
                 let response = self.raft.append_entries(request).await.map_err(|error| text(&error))?;
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, Err(AppendError::HigherVote(_))) {
                     self.leadership.contact().renew();
                 }
-                Ok(codec::encode(&AppendReply::from(response)))
+                Ok(codec::encode(&AppendReply::from(&response)))
             }
             Method::Vote => {
                 let request = self.vote_request(&request)?;
@@ -94,7 +99,7 @@ impl Replica {
     /// Reads a request for a vote. Fails if the candidate must not be elected.
     fn vote_request(&self, request: &Bytes) -> Result<VoteRequest<TypeConfig>, String> {
         let message: VoteMessage = codec::decode(request).map_err(|error| error.to_string())?;
-        let mut request = VoteRequest::from(message);
+        let mut request = message.into_request(self.leadership.vote());
         if planted(Bug::VoteForShorterLog) {
             request.last_log_id = self.log.last().max(request.last_log_id);
         }

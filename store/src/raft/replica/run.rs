@@ -141,9 +141,9 @@ impl Replica {
     }
 }
 
-/// Fails when consensus fails: the process must not go on without it.
+/// Announces changes of the leadership to the other tasks. Fails when consensus fails: the process must not go on without it.
 async fn watch_consensus(replica: Arc<Replica>, stop: CancellationToken) -> Result<(), Error> {
-    // These metrics change with the leader, not with every entry, and their channel closes when consensus ends.
+    // The channel of these metrics closes when consensus ends.
     let mut metrics = replica.raft.server_metrics();
     let mut leader = None;
     loop {
@@ -156,6 +156,7 @@ async fn watch_consensus(replica: Arc<Replica>, stop: CancellationToken) -> Resu
             }
             replica.metrics.leader_changed();
         }
+        replica.leadership.announce_role();
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),

@@ -32,13 +32,7 @@ impl Replica {
         if self.raft.trigger().transfer_leader(successor).await.is_err() {
             return;
         }
-        let mut leadership = self.leadership();
-        let transferred = async {
-            while leadership.is_leader() {
-                leadership.changed().await;
-            }
-        };
-        if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
+        if tokio::time::timeout(TRANSFER_TIMEOUT, self.leadership.replaced(own)).await.is_err() {
             tracing::info!("no other member took over the leadership in time");
         }
     }
