@@ -46,9 +46,8 @@ use std::sync::Arc;
 use store_client::Store;
 use tokio::sync::watch;
 
-/// Log filter if `RAFTSMAN_LOG` is not set. The consensus library logs every step at `info`, and a warning for each heartbeat to a member
-/// that is down or paused.
-pub(crate) const DEFAULT_LOG_FILTER: &str = "info,openraft=warn,openraft::core::heartbeat=error";
+/// Log filter if `RAFTSMAN_LOG` is not set. The consensus library logs every step at `info`.
+pub(crate) const DEFAULT_LOG_FILTER: &str = "info,openraft=warn";
 
 /// Flags of `raftsman server`.
 #[derive(Args)]

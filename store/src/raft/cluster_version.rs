@@ -23,7 +23,10 @@ pub(super) async fn run(replica: Arc<Replica>, stop: CancellationToken) -> Resul
             greetings = replica.greet() => greetings,
         };
         let supported = replica.supported_version();
-        check(&greetings, supported)?;
+        // A leader that has applied its own removal runs until it has handed over, and the others do not report that removal.
+        if !replica.is_self_removed() {
+            check(&greetings, supported)?;
+        }
         let current = replica.state().cluster_version();
         if leadership.ready_term().is_some()
             && let Some(common) = common_version(supported, &greetings)

@@ -132,6 +132,11 @@ impl LogStore {
         self.shared.state.lock().last
     }
 
+    /// The last entry that is known to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.shared.state.lock().committed
+    }
+
     /// Index of the entry in front of the last `bytes` of the log.
     pub(crate) fn before_last(&self, bytes: u64) -> u64 {
         match self.shared.log.first_within(bytes) {

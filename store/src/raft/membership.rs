@@ -3,6 +3,7 @@
 //! A new member never counts for the quorum before it holds the log: it begins as a learner, also if a voter was
 //! requested, and is promoted when it has caught up. By default, rejections are those of etcd with `--strict-reconfig-check`.
 
+use openraft::membership::{RaftMembership as _, RaftMembershipEdit as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,17 @@ pub(super) enum Step {
     LeaveJoint,
 }
 
-/// The second entry of a change by joint consensus. Only leaders of older releases begin such a change.
+/// The first of two entries for a change of the voters: it has the old and the new ones. `None` for other changes.
+///
+/// openraft would add or remove one voter with a single entry, which the next leader can undo. With joint consensus, a voter leaves
+/// the membership only when its removal is final. The list of members, the check before a reset and the peer listener rely on that.
+pub(super) fn enter_joint(changes: &ChangeMembers, current: &Membership) -> Option<Membership> {
+    let goal = changes.clone().apply(current, false).ok()?;
+    let is_joint = current.get_joint_config().len() > 1;
+    (!is_joint && goal.get_joint_config() != current.get_joint_config()).then(|| current.joint_with(&goal))
+}
+
+/// The second entry of a change of the voters.
 pub(super) fn leave_joint() -> ChangeMembers {
     // Every change of the voters starts from the last set, and drops the others.
     ChangeMembers::AddVoterIds(BTreeSet::new())

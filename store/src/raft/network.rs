@@ -2,6 +2,7 @@
 //! them.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, v2::RaftNetworkV2};
 use openraft::raft::{
@@ -9,6 +10,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;
@@ -20,9 +22,9 @@ use super::known_committed::KnownCommitted;
 use super::log_store::LogStore;
 use super::peers::Peers;
 use super::records::{AppendHead, AppendMessage, EntryRecord, LogIdRecord, VoteRecord};
-use super::snapshot::{self, SendError, Snapshot, SnapshotData};
+use super::snapshot::{self, SendError, Sent, Snapshot, SnapshotData};
 use super::stall::StallCheck;
-use super::types::{Node, TypeConfig, Vote};
+use super::types::{Node, SnapshotMeta, TypeConfig, Vote};
 use crate::inputs::Inputs;
 use crate::metrics::Metrics;
 use crate::peer::{CallError, Method, Target, Transport};
@@ -34,6 +36,7 @@ const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+type Transfer = BoxFuture<'static, Result<Sent, SendError>>;
 
 /// Creates the connections to members.
 pub(crate) struct Network {
@@ -61,6 +64,9 @@ pub(crate) struct Connection {
     stall: Arc<StallCheck>,
     metrics: Metrics,
     snapshot_pause: Duration,
+    /// The snapshot that is being sent. openraft cancels its call while the leader has no quorum, which may depend on this
+    /// snapshot. The next call then continues the transfer. The lock only makes the type `Sync`.
+    transfer: Mutex<Option<Transfer>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -79,6 +85,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             stall: Arc::clone(&self.stall),
             metrics: self.metrics.clone(),
             snapshot_pause: Duration::ZERO,
+            transfer: Mutex::default(),
         }
     }
 }
@@ -97,6 +104,15 @@ impl Connection {
                 RPCError::Timeout(Timeout { action, id: self.member_id, target: self.target.id, timeout: limit })
             }
             CallError::Rejected(_) => RPCError::Network(NetworkError::new(&error)),
+        })
+    }
+
+    fn begin_transfer(&self, vote: Vote, position: SnapshotMeta) -> Transfer {
+        let (transport, checkpoints) = (Arc::clone(&self.transport), Arc::clone(&self.checkpoints));
+        let (target, pause, id) = (self.peers.current(&self.target), self.snapshot_pause, self.inputs.random());
+        Box::pin(async move {
+            tokio::time::sleep(pause).await;
+            snapshot::send(&*transport, &target, id, VoteRecord::from(&vote), &checkpoints, &position).await
         })
     }
 
@@ -164,21 +180,23 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (transport, target, checkpoints) = (&*self.transport, &self.peers.current(&self.target), &self.checkpoints);
-        let (pause, id) = (self.snapshot_pause, self.inputs.random());
-        let send = async {
-            tokio::time::sleep(pause).await;
-            snapshot::send(transport, target, id, VoteRecord::from(&vote), checkpoints, &snapshot.meta).await
-        };
+        if self.transfer.get_mut().is_none() {
+            self.transfer = Mutex::new(Some(self.begin_transfer(vote, snapshot.meta.clone())));
+        }
+        let transfer = self.transfer.get_mut().as_mut().expect("set above");
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = send => sent,
+            sent = transfer => sent,
         };
+        self.transfer = Mutex::default();
+        // openraft records the position of this call, but the transfer may be that of an earlier one.
+        let is_enough = |sent: &Sent| sent.covered >= snapshot.meta.last_log_id;
+        let sent = sent.and_then(|sent| if is_enough(&sent) { Ok(sent.vote) } else { Err(SendError::Outdated) });
         self.snapshot_pause = match &sent {
             // Cheap to try again, and openraft pauses too.
             Ok(_) | Err(SendError::NoReceiver(_)) => Duration::ZERO,
-            Err(_) => (pause * 2).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX),
+            Err(_) => (self.snapshot_pause * 2).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX),
         };
         match sent {
             Ok(vote) => Ok(SnapshotResponse::new(vote.into())),

@@ -148,7 +148,12 @@ impl SnapshotReceiver {
     /// The last entry before those that a snapshot under way may need from the log.
     pub(crate) fn needed_from(&self) -> Option<u64> {
         let incoming = self.incoming.lock().as_ref().map(|incoming| incoming.applied);
-        incoming.into_iter().chain(self.repairs.lock().values().copied()).min()
+        incoming.into_iter().chain(self.replayed_from()).min()
+    }
+
+    /// The last entry before those that a repair is about to apply again. They must stay, whatever their size.
+    pub(crate) fn replayed_from(&self) -> Option<u64> {
+        self.repairs.lock().values().copied().min()
     }
 
     /// Removes an unfinished snapshot whose sender is silent.

@@ -112,6 +112,11 @@ impl Replica {
         self.bootstrap.greet(&*self.transport).await.into_iter().map(|(_, greeting)| greeting).collect()
     }
 
+    /// True if this member has applied its own removal.
+    pub(super) fn is_self_removed(&self) -> bool {
+        self.bootstrap.is_self_removed()
+    }
+
     /// The members of the configuration. Consensus knows members only after the bootstrap.
     pub(crate) fn configured_members(&self) -> impl Iterator<Item = (u64, Node, bool)> {
         self.bootstrap.members().iter().map(|(id, node)| (*id, node.clone(), false))

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::checkpoints::Checkpoints;
 use super::codec;
 use super::records::{SnapshotMetaRecord, VoteRecord};
-use super::types::{SnapshotMeta, TypeConfig};
+use super::types::{LogId, SnapshotMeta, TypeConfig};
 use crate::peer::{CallError, Method, Target, Transport};
 use crate::state::{PreparedSnapshot, State};
 
@@ -65,6 +65,14 @@ pub(super) enum Message {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Installed {
     pub(super) vote: VoteRecord,
+}
+
+/// The result of [`send`].
+pub(super) struct Sent {
+    /// The receiver's vote.
+    pub(super) vote: VoteRecord,
+    /// The receiver has at least the entries up to this one.
+    pub(super) covered: Option<LogId>,
 }
 
 /// A snapshot that was not installed.
@@ -128,7 +136,7 @@ impl Drop for TransientDirectory {
     }
 }
 
-/// Sends a snapshot that covers `position` and waits until it is installed; returns the receiver's vote. `id` is random.
+/// Sends a snapshot that covers `position` and waits until it is installed. `id` is random.
 pub(super) async fn send(
     transport: &dyn Transport,
     target: &Target,
@@ -136,11 +144,15 @@ pub(super) async fn send(
     vote: VoteRecord,
     checkpoints: &Arc<Checkpoints>,
     position: &SnapshotMeta,
-) -> Result<VoteRecord, SendError> {
-    let end = |id, meta| Message::End { id, vote, meta };
+) -> Result<Sent, SendError> {
+    let mut covered = None;
+    let end = |id, meta: SnapshotMetaRecord| {
+        covered = meta.last();
+        Message::End { id, vote, meta }
+    };
     let reply = transfer(transport, target, id, checkpoints, position, end).await?;
     let installed: Installed = codec::decode(&reply).map_err(|error| CallError::Rejected(error.to_string()))?;
-    Ok(installed.vote)
+    Ok(Sent { vote: installed.vote, covered })
 }
 
 /// Replaces the damaged database of a member. `id` is random.

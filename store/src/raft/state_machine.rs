@@ -50,11 +50,16 @@ impl StateMachine {
     /// task that applies entries.
     ///
     /// # Errors
-    /// The log after the snapshot is gone, in which case nothing was replaced. Any other error stops the member, as it does during the
+    /// The repair is not needed any more, or the log after the snapshot is gone. Nothing was replaced then.
+    /// Any other error stops the member, as it does during the
     /// installation of a regular snapshot. The next start removes the database that is not selected.
     pub(super) async fn replace(mut self, snapshot: PreparedSnapshot) -> io::Result<()> {
         let (covered, applied) = (snapshot.meta().last_log_id, self.state.position().last);
-        if covered < self.log.purged() || covered > applied {
+        // A regular snapshot has replaced the database meanwhile, and openraft is about to purge the log up to that one.
+        if !self.state.is_suspended() {
+            return Err(io::Error::other("the database is no longer damaged"));
+        }
+        if covered < self.log.purged() || self.log.will_purge_after(covered) || covered > applied {
             return Err(io::Error::other("the log does not continue the snapshot"));
         }
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
@@ -70,7 +75,11 @@ impl StateMachine {
         self.install(snapshot).await?;
         let Range { start: mut next, end } = indexes;
         while next < end {
-            for entry in self.log.limited_get_log_entries(next, end).await? {
+            let entries = self.log.limited_get_log_entries(next, end).await?;
+            if entries.first().is_none_or(|first| first.log_id.index != next) {
+                return Err(io::Error::other(format!("entry {next} is missing from the log")));
+            }
+            for entry in entries {
                 next = entry.log_id.index + 1;
                 self.apply_one((entry, None))?;
             }

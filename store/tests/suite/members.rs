@@ -68,7 +68,7 @@ async fn one_member_becomes_three_and_five_while_it_serves() {
     assert_eq!(count(&cluster.client(leader)).await, written);
 }
 
-/// Until then the next leader can undo the promotion, so an operator must not stop one of the old voters.
+/// Until then the old voters need a quorum of their own, so an operator must not stop one of them.
 #[tokio::test]
 async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
     let mut cluster = Cluster::of(1, |config| config.election_timeout = LIMIT);
@@ -100,6 +100,29 @@ async fn a_learner_is_listed_as_a_voter_only_when_its_promotion_is_complete() {
     let (promoted, ()) = tokio::join!(members.promote(cluster.id(learner)), listing);
     promoted.unwrap();
     assert_eq!(cluster.voters(0).await.len(), 2);
+}
+
+/// The next leader can undo the removal, so an operator must not wipe the member yet.
+#[tokio::test]
+async fn a_member_is_listed_until_its_removal_is_final() {
+    let cluster = Cluster::start(|config| {
+        config.member_rules.is_strict = false;
+        config.election_timeout = std::time::Duration::from_secs(2);
+    })
+    .await;
+    let (leader, removed) = (cluster.leader().await, cluster.follower().await);
+    put_at(&cluster.client(leader), "key", "1").await;
+    let entries = cluster.net.hold(Method::Append, None, false, 0);
+    let (members, before) = (cluster.member(leader).members(), cluster.member(leader).status().last_index);
+    let listing = async {
+        let has_begun = || async { (cluster.member(leader).status().last_index > before).then_some(()) };
+        eventually("the removal has begun", has_begun).await;
+        assert_eq!(cluster.voters(leader).await.len(), 3);
+        entries.permits.close();
+    };
+    let (outcome, ()) = tokio::join!(members.remove(cluster.id(removed)), listing);
+    outcome.unwrap();
+    assert_eq!(cluster.voters(leader).await.len(), 2);
 }
 
 // proves: ST-24

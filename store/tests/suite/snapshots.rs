@@ -94,3 +94,28 @@ async fn a_slow_member_needs_one_snapshot_while_clients_write() {
     behind.caught_up("new").await;
     assert_eq!(behind.copies.lock().len(), 1);
 }
+
+#[tokio::test]
+async fn a_snapshot_continues_after_the_leader_was_without_a_quorum() {
+    let mut behind = Behind::start().await;
+    let (leader, away) = (behind.leader, behind.away);
+    let gate = behind.cluster.net.hold_snapshots(0);
+    behind.cluster.start_member(away).await;
+    let received = Arc::<Mutex<HashSet<_>>>::default();
+    let (seen, state) = (Arc::clone(&received), behind.cluster.directory(away).join("state"));
+    behind.cluster.net.observe(move |_, _| {
+        let names = std::fs::read_dir(&state).unwrap().map(|entry| entry.unwrap().file_name());
+        seen.lock().extend(names.filter(|name| name.to_string_lossy().contains("incoming")));
+    });
+    gate.permits.add_permits(2);
+    eventually("a transfer", || async { (received.lock().len() == 1).then_some(()) }).await;
+
+    behind.cluster.stop_member(3 - leader - away).await;
+    let heartbeats = behind.cluster.net.hold(Method::Append, None, false, 0);
+    let has_no_quorum = || async { (behind.cluster.member(leader).status().leader == 0).then_some(()) };
+    eventually("the leader has no quorum", has_no_quorum).await;
+    heartbeats.permits.close();
+    gate.permits.close();
+    behind.caught_up("old").await;
+    assert_eq!(received.lock().len(), 1, "the transfer began again");
+}

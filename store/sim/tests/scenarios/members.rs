@@ -159,6 +159,26 @@ async fn a_removed_member_of_an_old_release_reports_its_removal_and_not_the_vers
     assert!(reason.contains("was removed"), "{reason}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_leader_of_an_old_release_that_removes_itself_reports_its_removal() {
+    let cluster = new_cluster(3, 24);
+    let old = 2;
+    cluster.set_supported_version(old, version::OLDEST);
+    for member in 0..3 {
+        cluster.start(member).await.unwrap();
+    }
+    let first = cluster.running(leader(&cluster).await).unwrap();
+    put(&cluster, old, "ready").await.unwrap();
+    call(&first, first.member.members().lead(id(&cluster, old))).await.unwrap();
+    // Its last contact with the previous leader expires.
+    tokio::time::sleep(TIMEOUT).await;
+    cluster.set_role(old, Role::Leaving);
+    let running = cluster.running(old).unwrap();
+    call(&running, running.member.members().remove(id(&cluster, old))).await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    assert_eq!((cluster.own_failure(old), cluster.has_left(old)), (None, true));
+}
+
 /// The leader loses its quorum with the entry that binds a new member to its log, and the member repeats its request. A voter that
 /// is not bound could lose its disk, join again with the same id, and vote with an empty log.
 // proves: ST-24

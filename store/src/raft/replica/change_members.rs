@@ -4,8 +4,10 @@ use bytes::Bytes;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use store_client::{Code, Error};
 use store_types::Operation;
@@ -18,9 +20,9 @@ use crate::error::Removed;
 use crate::peer::{CallError, Method, Target};
 use crate::raft::codec;
 use crate::raft::forward::WireError;
-use crate::raft::membership::{MemberChange, Step, View, leave_joint, plan};
+use crate::raft::membership::{MemberChange, Step, View, enter_joint, leave_joint, plan};
 use crate::raft::records::VERSION_WITH_JOINED;
-use crate::raft::types::ChangeMembers;
+use crate::raft::types::{ChangeMembers, Payload};
 
 /// How often the leader checks for learners that have caught up, and a member without a leader if it was removed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -160,10 +162,18 @@ impl Replica {
         self.leadership.is_leader() && !self.state.is_suspended()
     }
 
-    /// Proposes a membership and waits until it is committed. `None` if another change is under way.
+    /// Proposes the entries of a change and waits until they are committed. `None` if another change is under way.
     async fn apply_change(&self, changes: ChangeMembers, deadline: Instant) -> Result<Option<u64>, Error> {
-        let changed = timeout_at(deadline, self.raft.change_membership(changes, false)).await;
-        match changed.map_err(|_| Error::TIMEOUT)? {
+        let current = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
+        let entries = async {
+            let Some(joint) = enter_joint(&changes, current.membership()) else {
+                return self.raft.change_membership(changes, false).await;
+            };
+            let is_unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+            self.raft.append_membership(joint, Payload::Blank, [is_unchanged]).await?;
+            self.raft.change_membership(leave_joint(), false).await
+        };
+        match timeout_at(deadline, entries).await.map_err(|_| Error::TIMEOUT)? {
             Ok(response) => {
                 // The next change is planned from the reported membership.
                 self.wait_membership_reported(response.log_id.index, deadline).await?;
@@ -174,6 +184,7 @@ impl Replica {
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             ))) => Ok(None),
+            Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => Ok(None),
             Err(RaftError::Fatal(_)) => Err(Error::STOPPED),
             Err(error) => Err(Error::new(Code::Internal, format!("etcdserver: {error}"))),
         }
@@ -297,7 +308,7 @@ impl Replica {
                 }
                 if self.leadership.is_leader() {
                     self.complete_member_changes().await;
-                } else if self.bootstrap.is_self_removed() {
+                } else if self.is_self_removed() {
                     return Err(Removed);
                 }
                 Ok(())

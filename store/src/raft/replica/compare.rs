@@ -278,6 +278,31 @@ mod tests {
         member.shut_down().await;
     }
 
+    /// In both cases the log after the snapshot can be purged before it is applied again.
+    #[tokio::test]
+    async fn a_repair_is_rejected_after_a_regular_snapshot_and_before_a_purge() {
+        let after_snapshot: fn(&Replica) = |replica| {
+            let state = replica.state();
+            let copy = state.backend().transient("regular");
+            state.generation().checkpoint(&copy).unwrap();
+            state.install(state.prepare(&copy).unwrap()).unwrap();
+            assert!(state.resume());
+        };
+        let before_purge: fn(&Replica) = |replica| replica.log().mark_for_purge(u64::MAX);
+        for overtake in [after_snapshot, before_purge] {
+            let folder = tempfile::tempdir().unwrap();
+            let member = start(folder.path()).await;
+            let store = member.local_store();
+            let replica = store.replica();
+            let repair = begin_repair(replica).await;
+            overtake(replica);
+            let generation = replica.state().generation().number();
+            replica.handle(0, Method::Snapshot, repair).await.unwrap_err();
+            assert_eq!(replica.state().generation().number(), generation);
+            member.shut_down().await;
+        }
+    }
+
     #[tokio::test]
     async fn a_repair_ends_the_suspension_even_if_its_call_is_cancelled() {
         let folder = tempfile::tempdir().unwrap();

@@ -37,6 +37,7 @@ impl Replica {
         // Before the position on disk: a repair moves that back, and then needs the log no more.
         let snapshots: Vec<u64> =
             self.checkpoints.needed_from().into_iter().chain(self.receiver.needed_from()).collect();
+        let replayed_from = self.receiver.replayed_from().unwrap_or(u64::MAX);
         let on_disk = self.state.flushed().last_log_id;
         let (flushed, followers) = {
             let metrics = self.raft.metrics();
@@ -50,7 +51,7 @@ impl Replica {
             (flushed.index, followers.chain(snapshots).collect::<Vec<_>>())
         };
         let input = RetentionInput { flushed, followers: &followers, state_bytes: self.state.size_bytes(), purged };
-        let upto = self.retention.purge_upto(&input, |bytes| self.log.before_last(bytes));
+        let upto = self.retention.purge_upto(&input, |bytes| self.log.before_last(bytes)).min(replayed_from);
         if upto <= purged {
             return Ok(());
         }

@@ -17,6 +17,9 @@ const PAUSED: &str = "this member is paused: its disk is almost full";
 /// Delay before a paused member rejects entries, because the leader reads and sends them again after each rejection. Shorter than
 /// the timeout of the call.
 const REJECTION_DELAY: Duration = Duration::from_secs(1);
+/// Bytes of the log by which applying may lag on a follower. Beyond that, the leader's next entries wait. openraft reads up to 1,024
+/// committed entries into memory at once, whatever their size.
+const UNAPPLIED_BYTES_MAX: u64 = 64 << 20;
 
 #[async_trait::async_trait]
 impl Handler for Replica {
@@ -51,6 +54,9 @@ impl Replica {
                 // openraft acknowledges a heartbeat without waiting for the disk, so the leader would count on this member.
                 if request.entries.is_empty() && self.stall.check(Instant::now()) == Err(Stalled::Write) {
                     return Err(Stalled::Write.to_string());
+                }
+                if !request.entries.is_empty() {
+                    self.wait_for_apply_backlog().await;
                 }
                 let response = self.raft.append_entries(request).await.map_err(|error| text(&error))?;
                 if !matches!(response, Err(AppendError::HigherVote(_))) {
@@ -96,6 +102,16 @@ impl Replica {
         }
     }
 
+    /// Waits while committed entries before the last [`UNAPPLIED_BYTES_MAX`] of the log are not applied.
+    async fn wait_for_apply_backlog(&self) {
+        // An entry that is not committed may depend on this append, so it cannot be waited for.
+        let Some(committed) = self.log.committed() else { return };
+        let needed = self.log.before_last(UNAPPLIED_BYTES_MAX).min(committed.index);
+        if self.state.applied_index() < needed {
+            self.state.wait_applied(needed).await;
+        }
+    }
+
     /// Reads a request for a vote. Fails if the candidate must not be elected.
     fn vote_request(&self, request: &Bytes) -> Result<VoteRequest<TypeConfig>, String> {
         let message: VoteMessage = codec::decode(request).map_err(|error| error.to_string())?;
@@ -110,4 +126,54 @@ impl Replica {
 
 fn begins_snapshot(request: &[u8]) -> bool {
     matches!(codec::decode::<Message>(request), Ok(Message::Begin { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::{Batch, Entry, LogId, Payload, Vote};
+    use openraft::raft::AppendEntriesRequest;
+    use store_types::etcdserverpb::PutRequest;
+    use store_types::{Command, Operation};
+
+    /// Many threads, because each task that reads the index blocks one.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+    async fn a_follower_accepts_no_entries_while_too_many_wait_to_be_applied() {
+        const TERM: u64 = 100;
+        let folder = tempfile::tempdir().unwrap();
+        let config =
+            crate::Config { election_timeout: Duration::from_secs(60), ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &daemon::Supervisor::new()).await.unwrap();
+        let store = member.local_store();
+        let replica = store.replica();
+        let put = PutRequest { key: "key".into(), value: vec![0; 1 << 20].into(), ..Default::default() };
+        let batch = Batch::new(vec![Command { time_unix_ms: 0, operation: Operation::Put(put) }], 1);
+        let is_accepted = async |limit: Duration| {
+            let prev_log_id = replica.log.last();
+            let log_id = LogId::new_term_index(TERM, prev_log_id.unwrap().index + 1);
+            let entries = vec![Entry { log_id, payload: Payload::Normal(batch.clone()) }];
+            let vote = Vote::new_committed(TERM, 7);
+            let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: Some(log_id) };
+            tokio::time::timeout(limit, replica.handle(7, Method::Append, network::encode_append(&request)))
+                .await
+                .is_ok()
+        };
+
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let state = std::sync::Arc::clone(replica.state());
+        let holder = std::thread::spawn(move || {
+            let _index = state.mvcc();
+            (released.recv(), released.recv())
+        });
+        release.send(()).unwrap();
+        let mut accepted = 0;
+        while accepted < 80 && is_accepted(Duration::from_secs(2)).await {
+            accepted += 1;
+        }
+        drop(release);
+        drop(holder.join());
+        assert!(accepted < 80);
+        assert!(is_accepted(Duration::from_secs(20)).await);
+        member.shut_down().await;
+    }
 }

@@ -15,7 +15,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replica {
     /// The members of the cluster, by id, with true for learners. A member counts as a learner until its promotion is committed
-    /// completely: before that, the next leader can undo it.
+    /// completely: before that, the old voters need a quorum among themselves.
     pub(crate) fn members(&self) -> Vec<(u64, Node, bool)> {
         let applied = self.state.position().membership;
         let old_voters = applied.membership().get_joint_config().first();
