@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Namespace of the ConfigMaps. It exists in every cluster, users cannot write to it, and it has nothing that nodes must not read.
+/// Namespace of the ConfigMaps. It exists in every cluster, and has nothing that nodes must not read. The API server protects the ConfigMaps
+/// by their label and their names (`admission/cluster_config_maps.rs`).
 pub const NAMESPACE: &str = "kube-node-lease";
 /// Label of the ConfigMaps. Their annotation with the same key has the NetworkPolicy as `namespace/name`.
 pub const LABEL: &str = "raftsman.io/network-policy";

@@ -348,6 +348,41 @@ async fn writes_of_the_kubernetes_service_need_the_permission_for_its_endpoints(
     server.post("/api/v1/namespaces/kube-public/services", &alias).await.expect(201);
 }
 
+#[tokio::test]
+async fn config_maps_that_configure_the_cluster_need_a_further_permission() {
+    let rule = |verb: &str, group: &str, resource: &str| json!({"verbs": [verb], "apiGroups": [group], "resources": [resource]});
+    let policies = rule("patch", "networking.k8s.io", "networkpolicies");
+    for (namespace, metadata, needed) in [
+        (
+            "kube-system",
+            json!({"name": "blocked-requests"}),
+            rule("patch", "flowcontrol.apiserver.k8s.io", "flowschemas"),
+        ),
+        ("kube-system", json!({"name": "kube-dns"}), rule("update", "", "configmaps")),
+        ("kube-node-lease", json!({"name": "a", "labels": {"raftsman.io/network-policy": ""}}), policies.clone()),
+        ("kube-node-lease", json!({"name": "network-policy-0"}), policies.clone()),
+    ] {
+        let (mut server, path) = (Server::start().await, format!("/api/v1/namespaces/{namespace}/configmaps"));
+        let object = json!({"metadata": metadata});
+        act_with(&mut server, rule("create", "", "configmaps"));
+        server.post(&path, &object).await.expect(403);
+        server.post(&path, &json!({"metadata": {"name": "other"}})).await.expect(201);
+        server.post("/api/v1/namespaces/default/configmaps", &object).await.expect(201);
+        act_with(&mut server, needed);
+        server.post(&path, &object).await.expect(201);
+    }
+
+    const RESOLVED: &str = "/api/v1/namespaces/kube-node-lease/configmaps";
+    let (mut server, path) = (Server::start().await, format!("{RESOLVED}/network-policy-0"));
+    server.user = Arc::new(UserInfo::new("system:raftsman-network-controller", ["dev"]));
+    server.post(RESOLVED, &json!({"metadata": {"name": "network-policy-0"}})).await.expect(201);
+    act_with(&mut server, rule("*", "", "configmaps"));
+    server.patch(&path, "merge-patch", &json!({"immutable": true})).await.expect(403);
+    server.delete(&path).await.expect(403);
+    act_with(&mut server, policies);
+    server.delete(&path).await.expect(200);
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_escalation_check_waits_for_acknowledged_changes_of_roles_and_bindings() {
     use super::{Authorizer, ContinueKey, MemoryStore, Registry, Settings, Storage};
