@@ -87,6 +87,10 @@ fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
     let mut object = existing.clone();
     withdraw(&mut object, &default.withdrawn);
     let default = &default.object;
+    // The aggregation controller would replace the default rules again.
+    if default["aggregationRule"].is_null() {
+        value::remove(&mut object, &["aggregationRule"]);
+    }
     let lists: [&[&str]; 3] = [&["rules"], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]];
     for path in lists {
         for wanted in value::items_at(default, path) {
@@ -138,6 +142,16 @@ mod tests {
         let completed = reconcile(&existing, &default).expect("something is missing");
         assert_eq!(completed["rules"], json!([rule("own"), rule("get"), rule("list")]));
         assert_eq!(reconcile(&completed, &default), None);
+    }
+
+    #[test]
+    fn an_aggregation_rule_is_removed_from_a_default_role_that_has_none() {
+        let defaults = policy::defaults();
+        let is_wanted = |default: &&policy::Default| meta::name(&default.object) == "system:kube-scheduler";
+        let scheduler = defaults.iter().find(is_wanted).expect("a role");
+        let mut existing = scheduler.object.clone();
+        value::set(&mut existing, &["aggregationRule"], serde_json::json!({"clusterRoleSelectors": [{}]}));
+        assert_eq!(reconcile(&existing, scheduler).as_ref(), Some(&scheduler.object));
     }
 
     #[test]
