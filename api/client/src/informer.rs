@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch::Sender;
 use watch::Watch;
 
@@ -170,6 +171,12 @@ impl<K: Cached> Informer<K> {
         let _ = self.shared.listed_for.subscribe().wait_for(|number| *number >= self.term_number).await;
     }
 
+    /// True while a full list is being applied. The index then mixes two states: it has some of the new objects, and still the
+    /// deleted ones. This ends before the handlers of [`Self::on_list`] are called.
+    pub fn is_listing(&self) -> bool {
+        self.shared.is_listing.load(Ordering::Relaxed)
+    }
+
     /// True if the index shows all changes up to this resourceVersion.
     fn has_seen(&self, version: u64) -> bool {
         *self.shared.seen.borrow() >= Some(version)
@@ -185,6 +192,16 @@ impl<K: Cached> Informer<K> {
     pub fn delete(&self, key: &Key) {
         self.shared.delete(key, None);
     }
+
+    /// Begins a full list as if the watch had reported its first object, for tests.
+    pub fn begin_list(&self) {
+        self.shared.begin_list();
+    }
+
+    /// Ends a full list that had the objects with these keys, for tests.
+    pub fn end_list(&self, listed: &BTreeSet<Key>) {
+        self.shared.end_list(listed, None, self.term_number);
+    }
 }
 
 /// The part of an informer that all terms share.
@@ -196,6 +213,8 @@ struct Shared<K> {
     seen: Sender<Option<u64>>,
     /// Number of the newest term that had joined when the last full list was requested.
     listed_for: Sender<u64>,
+    /// See [`Informer::is_listing`].
+    is_listing: AtomicBool,
 }
 
 impl<K> Default for Shared<K> {
@@ -205,6 +224,7 @@ impl<K> Default for Shared<K> {
             handlers: Mutex::default(),
             seen: Sender::new(None),
             listed_for: Sender::new(0),
+            is_listing: AtomicBool::new(false),
         }
     }
 }
@@ -234,6 +254,10 @@ impl<K: Cached> Shared<K> {
         deleted.iter().for_each(|delta| call(&handlers, Some(delta)));
     }
 
+    fn begin_list(&self) {
+        self.is_listing.store(true, Ordering::Relaxed);
+    }
+
     /// Ends a full list that counts for the terms up to `term_number`. Deletes the objects that are not in it.
     fn end_list(&self, listed: &BTreeSet<Key>, seen: Option<u64>, term_number: u64) {
         self.index.missing_from(listed).iter().for_each(|key| self.delete(key, None));
@@ -241,6 +265,7 @@ impl<K: Cached> Shared<K> {
         let handlers = self.handlers.lock();
         self.advance(seen);
         self.listed_for.send_replace(term_number);
+        self.is_listing.store(false, Ordering::Relaxed);
         call(&handlers, None);
     }
 

@@ -19,12 +19,12 @@ use crate::pod_info::PodInfo;
 use crate::queue::SchedulingQueue;
 use crate::snapshot::Snapshot;
 use api_client::leader::Fence;
-use api_client::{Delta, InformerFactory, Poster, Recorder};
+use api_client::{Delta, Informer, InformerFactory, Poster, Recorder};
 use attempt::Attempt;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Client;
 use parking_lot::Mutex;
 use state::{State, was_finished};
@@ -72,6 +72,8 @@ async fn start_scheduler(
         profiles,
         extenders: config.extenders,
         gangs: gang::Gangs::new(&listers),
+        nodes: Arc::clone(&listers.nodes),
+        pods: Arc::clone(&listers.pods),
         changed: Notify::new(),
         writes: Arc::new(Semaphore::new(WRITES_IN_FLIGHT_MAX)),
         supervisor: supervisor.clone(),
@@ -83,6 +85,9 @@ async fn start_scheduler(
     listers.on_event(&(Arc::new(move |event: &ClusterEvent| own.change(|state| state.handle_event(event))) as _));
     let own = Arc::clone(&scheduler);
     listers.pods.on_change(move |delta| own.pod_changed(delta));
+    let (after_nodes, after_pods) = (Arc::clone(&scheduler), Arc::clone(&scheduler));
+    listers.nodes.on_list(move || after_nodes.changed.notify_one());
+    listers.pods.on_list(move || after_pods.changed.notify_one());
     let (own, token) = (Arc::clone(&scheduler), supervisor.token().clone());
     supervisor.spawn(DEVICE_EXPIRY, async move {
         while token.run_until_cancelled(shared.devices.next_expiry()).await.is_some() {
@@ -106,6 +111,8 @@ struct Scheduler {
     profiles: Vec<Profile>,
     extenders: Vec<Arc<Extender>>,
     gangs: gang::Gangs,
+    nodes: Arc<Informer<Node>>,
+    pods: Arc<Informer<Pod>>,
     state: Mutex<State>,
     changed: Notify,
     writes: Arc<Semaphore>,
@@ -141,12 +148,15 @@ impl Scheduler {
             };
             let (popped, nominated, due) = {
                 let mut state = self.state.lock();
-                let popped = state.queue.pop(Instant::now());
+                // During a list, deleted pods still occupy their nodes, and some new ones are missing. Read under the lock, because
+                // the first listed object can arrive at any time.
+                let is_listing = self.pods.is_listing() || self.nodes.is_listing();
+                let popped = if is_listing { None } else { state.queue.pop(Instant::now()) };
                 state.cache.refresh(&mut snapshot);
                 state.report();
                 let nominated =
                     popped.as_ref().and_then(|queued| state.cache.nomination(queued.pod.uid())).map(str::to_owned);
-                (popped, nominated, state.queue.next_due())
+                (popped, nominated, state.queue.next_due().filter(|_| !is_listing))
             };
             let since = Instant::now();
             let Some(queued) = popped else {

@@ -166,6 +166,24 @@ async fn a_list_that_is_interrupted_begins_again_and_deletes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_informer_is_listing_from_the_first_object_of_a_list_to_its_deletions() {
+    let server = Server::new([
+        vec![event("ADDED", "old", "u", 1), end_of_list(5), event("MODIFIED", "old", "u", 6)],
+        vec![gone()],
+        vec![event("ADDED", "new", "u", 7), end_of_list(9)],
+    ]);
+    let term = Supervisor::new();
+    let informer = Informer::start(Api::all(server.client()), WatchParams::default(), &term);
+    let (own, states) = (Arc::clone(&informer), Arc::new(Mutex::new(Vec::new())));
+    let (log, recorded) = (log(&informer), Arc::clone(&states));
+    informer.on_change(move |_| recorded.lock().push(own.is_listing()));
+    seen(&informer, 9).await;
+    assert_eq!(*states.lock(), [true, false, true, true], "{:?}", log.lock());
+    assert!(!informer.is_listing());
+    term.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
 async fn terms_share_one_watch_and_its_objects_until_the_last_one_ends() {
     let server = Server::new([vec![event("ADDED", "x", "u", 1), end_of_list(5)]]);
     let factory = InformerFactory::new(server.client());

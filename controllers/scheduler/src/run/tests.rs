@@ -287,3 +287,17 @@ async fn deleted_pods_do_not_wait_for_their_volumes() {
     let kept = pods.iter().filter(|pod| pod.strong_count() > 0).count();
     assert!(kept <= 3, "{kept}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_pod_is_scheduled_while_the_pods_are_listed_again() {
+    let cluster = Cluster::start().await;
+    cluster.add("deleted cpu=2 node=n priority=9");
+    cluster.add("low cpu=2 node=n");
+    cluster.pods.begin_list();
+    cluster.add("new cpu=2 priority=9");
+    let (_, requests) = cluster.settle().await;
+    assert!(!requests.contains("/pods/"), "{requests}");
+    cluster.pods.end_list(&["low", "new"].map(|name| Key::new("a", name)).into());
+    let (bound, requests) = cluster.settle().await;
+    assert_eq!((bound.as_str(), requests.contains("/pods/low")), ("new", false), "{requests}");
+}
