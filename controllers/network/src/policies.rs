@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use plan::Cluster;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,6 +61,8 @@ struct Controller {
     queue: Queue<Key>,
     /// Namespaces with changed pods, as keys without a name. The empty key stands for a changed Namespace object.
     changed: Queue<Key>,
+    /// Policies whose current spec may not be in their ConfigMaps yet.
+    unwritten: Mutex<BTreeSet<Key>>,
     bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
     /// The last posted warning of each policy that exceeds a limit.
     warnings: Mutex<HashMap<Key, Warning>>,
@@ -83,6 +85,7 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         api,
         queue: Queue::fair("network-policy"),
         changed: Queue::new("network-policy-search"),
+        unwritten: Mutex::default(),
         bytes: Mutex::default(),
         warnings: Mutex::default(),
     });
@@ -94,10 +97,18 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
 }
 
 impl Controller {
-    fn follow(&self) {
-        let (for_policies, for_resolved) = (self.queue.clone(), self.queue.clone());
+    fn follow(self: &Arc<Self>) {
+        let (own, for_resolved) = (Arc::clone(self), self.queue.clone());
         let (for_pods, for_namespaces) = (self.changed.clone(), self.changed.clone());
-        self.policies.on_change(move |delta| for_policies.add(Key::of(&**delta.object())));
+        self.policies.on_change(move |delta| {
+            let key = Key::of(&**delta.object());
+            match delta.states() {
+                [_, None] => drop(own.unwritten.lock().remove(&key)),
+                [Some(old), Some(new)] if old.metadata.generation == new.metadata.generation => {}
+                _ => drop(own.unwritten.lock().insert(key.clone())),
+            }
+            own.queue.add(key);
+        });
         self.resolved.on_change(move |delta| {
             if let Some((namespace, name)) = delta.object().annotations().get(LABEL).and_then(|key| key.split_once('/'))
             {
@@ -143,6 +154,10 @@ impl Controller {
         }
         let names = part_names(&key);
         let Some(policy) = self.policies.index().get(&key) else {
+            // Another policy may replace this one. Without either ConfigMap, nodes would not isolate the pods.
+            if self.has_unwritten_policy(&key.namespace) {
+                return Ok(Next::After(BATCH_DELAY));
+            }
             self.delete(&names).await?;
             self.reserve(&key, 0);
             self.warnings.lock().remove(&key);
@@ -193,8 +208,23 @@ impl Controller {
                 self.write(&key, name, part).await?;
             }
         }
+        self.mark_written(&key, &policy);
         self.delete(&names[1 + further.len()..]).await?;
         Ok(Next::Wait)
+    }
+
+    fn has_unwritten_policy(&self, namespace: &str) -> bool {
+        let unwritten = self.unwritten.lock();
+        unwritten.range(Key::new(namespace, "")..).next().is_some_and(|key| key.namespace == namespace)
+    }
+
+    /// Records that the ConfigMaps have this policy, unless its spec has changed meanwhile.
+    fn mark_written(&self, key: &Key, written: &NetworkPolicy) {
+        let version = |policy: &NetworkPolicy| (policy.uid(), policy.metadata.generation);
+        let mut unwritten = self.unwritten.lock();
+        if self.policies.index().get(key).is_some_and(|current| version(&current) == version(written)) {
+            unwritten.remove(key);
+        }
     }
 
     fn stored(&self, name: &str) -> Option<Arc<ConfigMap>> {

@@ -70,3 +70,26 @@ async fn addresses_stay_isolated_while_the_informer_is_outdated() {
     add_full_node(&controller, 0);
     assert_eq!(reconcile(&controller, &server, 1).await, 50_000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_config_map_of_a_deleted_policy_stays_until_its_replacement_is_written() {
+    let server = Server::default();
+    let controller = controller(&server);
+    controller.follow();
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    let (old, new) = (Key::new("a", "old"), Key::new("a", "new"));
+    write_config_map(&controller, &server, old.clone(), spec.clone()).await;
+    update_informer(&controller, &server);
+    for (namespace, name) in [("a", "new"), ("b", "unrelated")] {
+        let policy = json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec});
+        controller.policies.apply(from_value(policy).unwrap());
+    }
+    controller.policies.delete(&old);
+    let deletions = async || {
+        Arc::clone(&controller).reconcile(old.clone()).await.unwrap();
+        server.writes().iter().filter(|write| write.starts_with("DELETE")).count()
+    };
+    assert_eq!(deletions().await, 0);
+    write_config_map(&controller, &server, new, spec).await;
+    assert_eq!(deletions().await, 1);
+}
