@@ -162,6 +162,10 @@ impl Controller {
         };
         let plan = plan::plan(&observed);
         let outcome = self.carry_out(&observed, &key, &plan.action).await;
+        // The retry after a failure can be later than the Job's deadline.
+        if let Some(delay) = plan.recheck.filter(|_| outcome.is_err()) {
+            self.queue.add_after(key.clone(), delay);
+        }
         let tracking = track::track(&observed, &plan, outcome.is_ok());
         let memory = Memory { failures: plan.failures, ..memory.clone() };
         self.count(&job, &key, tracking, memory, observed.now).await?;
@@ -202,9 +206,10 @@ impl Controller {
             }
             Action::Stop(pods) => self.pods.delete(job, key, pods).await,
             Action::Remove(pods) => {
-                let (_, released) = self.pods.release(key, pods, TRACKING).await;
-                released?;
-                self.pods.delete(job, key, pods).await
+                let (uids, outcome) = self.pods.release(key, pods, TRACKING).await;
+                // Without their finalizer they are no longer counted, so they must not keep running.
+                let released: Vec<_> = pods.iter().filter(|pod| uids.contains(uid(&pod.metadata))).cloned().collect();
+                outcome.and(self.pods.delete(job, key, &released).await)
             }
         }
     }

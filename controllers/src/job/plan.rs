@@ -90,8 +90,11 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
         failures: observed.failures.after(&succeeded, &failed),
         ..Plan::default()
     };
-    if plan.end.is_some() {
-        plan.action = Action::Stop(observed.active().take(BURST_PODS_MAX).cloned().collect());
+    if let Some(end) = &plan.end {
+        let pods = observed.active().take(BURST_PODS_MAX).cloned().collect();
+        // The next round would count the terminating pods of this one as failed.
+        let has_next_round = observed.active().count() > BURST_PODS_MAX;
+        plan.action = if end.is_success && has_next_round { Action::Remove(pods) } else { Action::Stop(pods) };
         return plan;
     }
     plan.recheck = deadline;

@@ -307,6 +307,16 @@ fn a_success_policy_ends_a_job_early() {
     check(spec(json!({"succeededIndexes": "0-1", "succeededCount": 1})), &pods, met);
 }
 
+#[test]
+fn pods_that_a_success_policy_stops_in_several_rounds_are_not_counted() {
+    let rules = json!({"rules": [{"succeededIndexes": "0"}]});
+    let spec = json!({"completionMode": "Indexed", "parallelism": 502, "completions": 502, "successPolicy": rules});
+    let phase = |index: u32| if index == 0 { "Succeeded" } else { "Running" };
+    let pods: Vec<_> = (0..502).map(|index| pod(&format!("p{index} {} index={index}", phase(index)))).collect();
+    let (plan, _) = run(&job(&spec, &json!({})), &pods);
+    assert!(matches!(plan.action, Action::Remove(pods) if pods.len() == 500));
+}
+
 // proves: CT-06
 #[test]
 fn a_pod_counts_once() {

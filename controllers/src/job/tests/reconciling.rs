@@ -126,3 +126,35 @@ async fn the_pods_of_a_finished_job_are_not_read_at_each_update() {
     context.informers.jobs.apply(testing::typed(job));
     assert!(queue.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_suspension_deletes_the_other_pods_if_one_keeps_its_finalizer() {
+    const OTHER: &str = "/api/v1/namespaces/a/pods/other";
+    let (running, mut other) = [(); 2].map(|()| pod("Running", &["batch.kubernetes.io/job-tracking"])).into();
+    (other["metadata"]["name"], other["metadata"]["uid"]) = (json!("other"), json!("other"));
+    let server = Server::with([(JOB, job(json!({"suspend": true}))), (POD, running), (OTHER, other)]);
+    let context = testing::context(&server.client());
+    context.informers.jobs.apply(testing::typed(server.get(JOB).unwrap()));
+    [POD, OTHER].iter().for_each(|path| context.informers.pods.apply(testing::typed(server.get(path).unwrap())));
+    // The patch of this pod conflicts.
+    server.put(POD, json!({"metadata": {"name": "p", "uid": "replaced"}}));
+    Controller::new(&context).reconcile(key()).await.unwrap_err();
+    let deletions: Vec<String> = server.writes().into_iter().filter(|write| write.starts_with("DELETE")).collect();
+    assert_eq!(deletions, [format!("DELETE {OTHER}")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_is_queued_at_its_deadline_also_if_its_pods_are_rejected() {
+    let server = Server::with([(JOB, job(json!({"activeDeadlineSeconds": 5})))]);
+    let own = server.clone();
+    let client =
+        testing::client_with(&server, move |_, path| own.fail_requests(path.ends_with("/pods").then_some(403)));
+    let context = testing::context(&client);
+    let controller = Controller::new(&context);
+    context.informers.jobs.apply(testing::typed(server.get(JOB).unwrap()));
+    let queued = controller.queue.next().await;
+    controller.reconcile(key()).await.unwrap_err();
+    controller.queue.done(&queued);
+    let next = tokio::time::timeout(std::time::Duration::from_secs(6), controller.queue.next()).await;
+    assert_eq!(next.ok(), Some(key()));
+}
