@@ -203,8 +203,17 @@ pub(crate) async fn evict(
 }
 
 pub(crate) async fn patch_condition(client: &Client, pod: &Pod, condition: Value) -> Result<(), kube::Error> {
-    let patch =
-        Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [condition] } }));
+    patch_condition_if(client, pod, json!({ "uid": pod.metadata.uid }), condition).await
+}
+
+/// Sets a condition if the pod still has these `metadata`.
+pub(crate) async fn patch_condition_if(
+    client: &Client,
+    pod: &Pod,
+    metadata: Value,
+    condition: Value,
+) -> Result<(), kube::Error> {
+    let patch = Patch::Strategic(json!({ "metadata": metadata, "status": { "conditions": [condition] } }));
     ignore_gone_or_changed(api_of(client, pod).patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)
 }
 

@@ -152,7 +152,7 @@ fn proportion(set: &ReplicaSet, deployment: &Deployment, allowed: i32, to_add: i
     } else {
         let annotated = annotation(&set.metadata, MAX_REPLICAS).and_then(|text| text.parse::<i32>().ok());
         let status = deployment.status.as_ref().and_then(|status| status.replicas);
-        let before = annotated.or(status).filter(|before| *before > 0).unwrap_or(1);
+        let Some(before) = annotated.into_iter().chain(status).find(|before| *before > 0) else { return 0 };
         // Rounds to the nearest integer, as `integer.RoundToInt32` does in kube-controller-manager.
         let grown = (f64::from(size) * f64::from(allowed) / f64::from(before)).round();
         #[allow(clippy::cast_possible_truncation, reason = "replicas fit in 32 bits")]

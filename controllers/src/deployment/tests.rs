@@ -214,6 +214,15 @@ fn resizing_during_a_rollout_is_proportional() {
 }
 
 #[test]
+fn sets_without_a_usable_former_size_do_not_grow_when_the_total_shrinks() {
+    check(
+        "replicas=4 surge=0 unavailable=1 image=v2 revision=2",
+        &["v1 size=5 available=5 desired=10 max=0", "v2 size=5 revision=2 desired=10 max=0"],
+        "resize v1=0 v2=5",
+    );
+}
+
+#[test]
 fn a_set_resized_by_another_client_does_not_block_the_rollout() {
     check("replicas=5 revision=1", &["v1 size=5 available=5 revision=1 desired=3"], "resize v1=5");
     check("replicas=5 image=v2", &["v1 size=5 available=5 desired=3"], "resize v1=5");

@@ -2,7 +2,7 @@
 
 use super::plan::{self, Scale};
 use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, selected, selector_text, uid};
-use crate::pods::patch_condition;
+use crate::pods::patch_condition_if;
 use crate::search::Search;
 use crate::{Context, discover};
 use api_client::events::Level;
@@ -231,7 +231,9 @@ impl Controller {
             "type": "DisruptionTarget", "status": "False", "reason": null, "message": null,
             "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
         });
-        patch_condition(&self.client, &pod, condition).await?;
+        // A new eviction may have set the condition again. After a conflict, the change of the pod queues it again.
+        let is_unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
+        patch_condition_if(&self.client, &pod, is_unchanged, condition).await?;
         Ok(Next::Wait)
     }
 }

@@ -254,6 +254,19 @@ async fn a_reset_condition_has_the_current_generation_and_no_reason() {
     assert_eq!(json!(fields), json!(["False", 2, null, null]));
 }
 
+#[tokio::test]
+async fn a_newer_condition_than_that_of_the_informer_is_not_reset() {
+    let path = "/api/v1/namespaces/a/pods/p";
+    let condition = json!({"type": "DisruptionTarget", "status": "True"});
+    let pod = json!({"metadata": {"name": "p", "namespace": "a", "uid": "u"}, "status": {"conditions": [condition]}});
+    let server = Server::with([(path, pod.clone())]);
+    let context = context(&server.client());
+    context.informers.pods.apply(typed(server.get(path).unwrap()));
+    server.put(path, pod);
+    Controller::new(&context).reset(Key::new("a", "p")).await.unwrap();
+    assert_eq!(server.get(path).unwrap()["status"]["conditions"][0]["status"], "True");
+}
+
 #[test]
 fn only_the_first_condition_of_a_type_counts() {
     let repeated = |kind: &str| {
