@@ -8,7 +8,7 @@ use api_client::events::Level;
 use api_client::key::escape;
 use api_client::volumes::{self, FINALIZER, PROVISIONER, SELECTED_NODE, annotation, claim_of, node_of_volume};
 use api_client::worker::{self, Next};
-use api_client::{Delta, Key, Queue, Recorder};
+use api_client::{Delta, Key, Queue, Recorder, Writes};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::PostParams;
@@ -26,6 +26,8 @@ const NAME: &str = "persistent-volume-binder";
 const COMPONENT: &str = "persistentvolume-controller";
 const IS_DEFAULT: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+/// Time after which a claim is reconciled again if the informer does not show its volume yet. Mostly the watch triggers that earlier.
+const STALE_RETRY: Duration = Duration::from_secs(1);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -43,6 +45,8 @@ pub(super) struct Controller {
     recorder: Recorder,
     /// Keys of claims, and those of volumes, which have no namespace.
     queue: Queue<Key>,
+    /// Volumes that were given to a claim, by the key of that claim.
+    bindings: Writes<PersistentVolume>,
 }
 
 impl Controller {
@@ -53,6 +57,7 @@ impl Controller {
             context: context.clone(),
             recorder: context.recorder.named(COMPONENT),
             queue: Queue::new("persistentvolumes"),
+            bindings: Writes::new(&context.informers.volumes),
         });
         let own = Arc::clone(&controller);
         context.informers.claims.on_change(move |delta| {
@@ -119,6 +124,9 @@ impl Controller {
             if let Some(volume) = self.context.informers.volumes.index().get(&key) {
                 return self.reconcile_volume(&volume).await;
             }
+        } else if !self.bindings.are_seen(&key) {
+            // The claim and its volume can both look unbound, and the claim would get a second volume.
+            return Ok(Next::After(STALE_RETRY));
         } else if let Some(claim) = self.context.informers.claims.index().get(&key) {
             self.reconcile_claim(&claim).await?;
         }
@@ -176,6 +184,7 @@ impl Controller {
         let (volumes, claims, parameters) = (self.volumes(), self.claims(claim), PostParams::default());
         if let Some(bound) = bound_volume(&volume, claim) {
             volume = volumes.replace(name(&volume.metadata), &parameters, &bound).await?;
+            self.bindings.record(&Key::of(claim), &volume);
         }
         if let Some(bound) = volume_with_phase(&volume, "Bound", "") {
             volume = volumes.replace_status(name(&volume.metadata), &parameters, &bound).await?;

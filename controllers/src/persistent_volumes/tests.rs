@@ -382,3 +382,21 @@ fn a_claim_with_very_many_requirements_is_compared_only_with_volumes_that_are_re
     assert_eq!(step(modes(512), Some(reserved), None), "bind");
     assert_eq!(step(modes(512), Some(free), Some(("x.io/p", "Immediate"))), "wait: FailedBinding");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_gets_no_second_volume_while_the_informers_do_not_show_its_binding() {
+    const SMALLER: &str = "/api/v1/persistentvolumes/smaller";
+    let mut smaller = volume(json!({}), json!({"capacity": {"storage": "1Gi"}}));
+    smaller["metadata"]["name"] = json!("smaller");
+    let objects = [(CLAIM, claim(json!({}), json!({}))), (VOLUME, volume(json!({}), json!({}))), (SMALLER, smaller)];
+    let server = Server::with(objects);
+    let context = testing::context(&server.client());
+    let controller = Controller::new(&context);
+    context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+    for path in [VOLUME, SMALLER] {
+        context.informers.volumes.apply(testing::typed(server.get(path).unwrap()));
+        drop(controller.reconcile(Key::new("a", "data")).await);
+    }
+    let claim_of = |path| server.get(path).unwrap()["spec"]["claimRef"]["name"].clone();
+    assert_eq!([VOLUME, SMALLER].map(claim_of), [json!("data"), Value::Null]);
+}
