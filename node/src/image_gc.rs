@@ -165,6 +165,7 @@ impl Collector {
     async fn used(&self) -> Result<BTreeSet<String>, Error> {
         let runtime = &self.shared.runtime;
         let mut used: BTreeSet<_> = runtime.list_containers(None).await?.into_iter().map(|one| one.image_ref).collect();
+        used.extend(self.shared.mounted_images());
         let mut names = BTreeSet::new();
         for pod in self.shared.roster.active() {
             names.extend(image_names(&pod).into_iter().map(str::to_owned));

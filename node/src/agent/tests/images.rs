@@ -217,6 +217,32 @@ async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_image_of_a_mounted_volume_is_not_collected_although_no_pod_names_it() {
+    let (folder, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    runtime.inner.pull_image("web", None).await.unwrap();
+    let (mut options, mut real) = options(folder.path());
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}\nimageMaximumGCAge: 1m").unwrap().into();
+    options.real = Some(real);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("a"))]);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| has_container(&runtime, 0)).await;
+    let mut pulling = pod_without_pull("b");
+    pulling["spec"]["containers"] = json!([{"name": "c", "image": "mounted"}, {"name": "d", "image": "unused"}]);
+    api.change("pods", pulling.clone());
+    let id = |image: &str| runtime.inner.image_status(image).now_or_never().unwrap().unwrap().map(|image| image.id);
+    until(|| id("mounted").is_some() && id("unused").is_some()).await;
+    // As after the tag in the pod has moved to another image.
+    let pod = std::fs::read_dir(folder.path().join("pods")).unwrap().flatten().map(|entry| entry.path()).min().unwrap();
+    let volumes = pod.join("volumes/kubernetes.io~image");
+    std::fs::create_dir_all(&volumes).unwrap();
+    std::fs::write(volumes.join("v.id"), id("mounted").unwrap()).unwrap();
+    api.remove("pods", pulling);
+    until(|| id("unused").is_none()).await;
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(id("mounted").is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_access_to_an_image_is_checked_for_the_id_that_the_container_gets() {
     use sha2::{Digest, Sha256};
     let (runtime, api) = (FaultyRuntime::new(), FakeApi::new([("nodes", node()), ("pods", pod_without_pull("b"))]));

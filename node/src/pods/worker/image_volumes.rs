@@ -3,11 +3,14 @@
 use super::{Failure, Shared, Worker};
 use crate::container_setup::storage::IMAGE;
 use crate::pods::observed::uid;
-use crate::volumes::{mounts, volume_folder};
+use crate::volumes::{mounts, pod_folder, volume_folder};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
+
+/// Extension of the file beside the folder of a volume that has the ID of its image.
+const ID_EXTENSION: &str = "id";
 
 impl Worker {
     /// Pulls and mounts the image volumes of a container. Returns false if the container has to wait for an image.
@@ -22,7 +25,7 @@ impl Worker {
             }
             let folder = volume_folder(&root, uid(pod), IMAGE, &volume.name);
             // This file is written last. A mount without it may lack the label that protects it from containerd's garbage collection.
-            let id_file = folder.with_added_extension("id");
+            let id_file = folder.with_added_extension(ID_EXTENSION);
             let has_id = id_file.try_exists()?;
             if has_id && mounts::is_mounted_async(&folder).await? {
                 continue;
@@ -49,6 +52,16 @@ impl Worker {
 }
 
 impl Shared {
+    /// The IDs of the images that are mounted in the folders of all pods, also of those that the agent does not know yet.
+    pub(crate) fn mounted_images(&self) -> Vec<String> {
+        let Some(real) = &self.options.real else { return Vec::new() };
+        let entries = |folder| fs::read_dir(folder).into_iter().flatten().flatten();
+        let uids = entries(pod_folder(&real.root, "")).filter_map(|entry| entry.file_name().into_string().ok());
+        let files = uids.flat_map(|uid| entries(volume_folder(&real.root, &uid, IMAGE, ""))).map(|entry| entry.path());
+        let id_files = files.filter(|path| path.extension().is_some_and(|extension| extension == ID_EXTENSION));
+        id_files.filter_map(|path| fs::read_to_string(path).ok()).collect()
+    }
+
     pub(super) async fn unmount_images(&self, root: &Path, uid: &str) -> io::Result<()> {
         let entries = fs::read_dir(volume_folder(root, uid, IMAGE, "")).into_iter().flatten().flatten();
         let folders: Vec<_> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
