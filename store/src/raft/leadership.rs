@@ -37,8 +37,8 @@ pub(crate) struct Leadership {
     contact: Contact,
     election_timeout: Duration,
     lost: watch::Sender<bool>,
-    announced: watch::Sender<Option<Role>>,
-    role: watch::Receiver<Option<Role>>,
+    role_sender: watch::Sender<Option<Role>>,
+    role_receiver: watch::Receiver<Option<Role>>,
     /// [`Self::established_term`] when [`Self::changed`] last returned.
     reported_term: Option<u64>,
 }
@@ -71,7 +71,7 @@ impl Contact {
 impl Leadership {
     pub(crate) fn new(raft: &Raft, state: Arc<State>, election_timeout: Duration) -> Self {
         let (applied, suspension) = (state.subscribe_applied(), state.subscribe_suspension());
-        let announced = watch::Sender::new(None);
+        let role_sender = watch::Sender::new(None);
         Self {
             metrics: raft.server_metrics(),
             data_metrics: raft.data_metrics(),
@@ -81,8 +81,8 @@ impl Leadership {
             contact: Contact::default(),
             election_timeout,
             lost: watch::Sender::new(false),
-            role: announced.subscribe(),
-            announced,
+            role_receiver: role_sender.subscribe(),
+            role_sender,
             reported_term: None,
         }
     }
@@ -144,7 +144,7 @@ impl Leadership {
         })
     }
 
-    /// Waits until this member no longer follows `leader`: it has another leader or none, or consensus has stopped.
+    /// Waits until `leader`, which may be this member, is no longer the known leader, or until consensus has stopped.
     pub(super) async fn replaced(&self, leader: u64) {
         let mut metrics = self.metrics.clone();
         while metrics.borrow_watched().current_leader == Some(leader) {
@@ -225,7 +225,7 @@ impl Leadership {
                 committed_membership: *metrics.committed_membership_config.log_id(),
             })
         };
-        self.announced.send_if_modified(|known| std::mem::replace(known, role) != role);
+        self.role_sender.send_if_modified(|known| std::mem::replace(known, role) != role);
     }
 
     /// Waits until the leader, the members, the suspension or [`Self::ready_term`] changes. Can also return without a change.
@@ -236,7 +236,7 @@ impl Leadership {
         tokio::select! {
             biased;
             // The senders live in self and in the state: these waits cannot fail.
-            _ = self.role.changed() => {}
+            _ = self.role_receiver.changed() => {}
             _ = self.suspension.changed() => {}
             result = self.applied.changed(), if waits_for_apply => if result.is_err() {
                 std::future::pending::<()>().await;
@@ -288,7 +288,7 @@ mod tests {
         });
         let (_data_metrics, data_metrics) =
             TypeConfig::watch_channel(openraft::metrics::RaftDataMetrics::<TypeConfig>::default());
-        let announced = watch::Sender::new(None);
+        let role_sender = watch::Sender::new(None);
         let mut leadership = Leadership {
             metrics,
             data_metrics,
@@ -298,8 +298,8 @@ mod tests {
             contact: Contact::default(),
             election_timeout: Duration::from_secs(1),
             lost: watch::Sender::new(false),
-            role: announced.subscribe(),
-            announced,
+            role_receiver: role_sender.subscribe(),
+            role_sender,
             reported_term: None,
         };
         let apply = |term: u64, index: u64| {

@@ -73,7 +73,7 @@ pub(super) enum Step {
     Transfer,
     /// Wait until the previous change is committed, or until more members have acknowledged a message, and plan again.
     Wait,
-    /// Apply [`leave_joint`], and plan again.
+    /// Apply [`leave_joint_change`], and plan again.
     LeaveJoint,
 }
 
@@ -81,14 +81,14 @@ pub(super) enum Step {
 ///
 /// openraft would add or remove one voter with a single entry, which the next leader can undo. With joint consensus, a voter leaves
 /// the membership only when its removal is final. The list of members, the check before a reset and the peer listener rely on that.
-pub(super) fn enter_joint(changes: &ChangeMembers, current: &Membership) -> Option<Membership> {
+pub(super) fn joint_membership(changes: &ChangeMembers, current: &Membership) -> Option<Membership> {
     let goal = changes.clone().apply(current, false).ok()?;
     let is_joint = current.get_joint_config().len() > 1;
     (!is_joint && goal.get_joint_config() != current.get_joint_config()).then(|| current.joint_with(&goal))
 }
 
 /// The second entry of a change of the voters.
-pub(super) fn leave_joint() -> ChangeMembers {
+pub(super) fn leave_joint_change() -> ChangeMembers {
     // Every change of the voters starts from the last set, and drops the others.
     ChangeMembers::AddVoterIds(BTreeSet::new())
 }

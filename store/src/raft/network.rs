@@ -64,8 +64,8 @@ pub(crate) struct Connection {
     stall: Arc<StallCheck>,
     metrics: Metrics,
     snapshot_pause: Duration,
-    /// The snapshot that is being sent. openraft cancels its call while the leader has no quorum, which may depend on this
-    /// snapshot. The next call then continues the transfer. The lock only makes the type `Sync`.
+    /// The snapshot that is being sent. openraft cancels its call whenever a leader without a quorum pauses (see `settings`), although
+    /// the quorum may depend on this snapshot. The next call continues the transfer. The lock only makes the type `Sync`.
     transfer: Mutex<Option<Transfer>>,
 }
 
@@ -105,6 +105,31 @@ impl Connection {
             }
             CallError::Rejected(_) => RPCError::Network(NetworkError::new(&error)),
         })
+    }
+
+    /// Sends a snapshot that covers `position`, or continues that of a cancelled call. Returns the receiver's vote.
+    async fn send_snapshot(&mut self, vote: Vote, position: SnapshotMeta) -> Result<Vote, SendError> {
+        let (is_resumed, wanted) = (self.transfer.get_mut().is_some(), position.last_log_id);
+        if !is_resumed {
+            self.transfer = Mutex::new(Some(self.begin_transfer(vote, position)));
+        }
+        let sent = self.transfer.get_mut().as_mut().expect("set above").await;
+        self.transfer = Mutex::default();
+        let sent = sent?;
+        if !is_resumed {
+            return Ok(sent.vote.into());
+        }
+        // openraft records that the receiver has the position of this call, and that it had our vote when this call began. But its
+        // response can be older than this call, so only a heartbeat can confirm the leadership for reads.
+        if sent.covered < wanted {
+            return Err(SendError::Superseded);
+        }
+        self.transfer = Mutex::new(Some(Box::pin(std::future::ready(Ok(sent)))));
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let response = self.append_entries(heartbeat, RPCOption::new(APPEND_TIMEOUT_MIN)).await;
+        let response = response.map_err(|error| SendError::NoReceiver(CallError::Unreachable(error.to_string())))?;
+        self.transfer = Mutex::default();
+        Ok(if let Err(AppendError::HigherVote(higher)) = response { higher } else { vote })
     }
 
     fn begin_transfer(&self, vote: Vote, position: SnapshotMeta) -> Transfer {
@@ -180,26 +205,18 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        if self.transfer.get_mut().is_none() {
-            self.transfer = Mutex::new(Some(self.begin_transfer(vote, snapshot.meta.clone())));
-        }
-        let transfer = self.transfer.get_mut().as_mut().expect("set above");
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            sent = transfer => sent,
+            sent = self.send_snapshot(vote, snapshot.meta) => sent,
         };
-        self.transfer = Mutex::default();
-        // openraft records the position of this call, but the transfer may be that of an earlier one.
-        let is_enough = |sent: &Sent| sent.covered >= snapshot.meta.last_log_id;
-        let sent = sent.and_then(|sent| if is_enough(&sent) { Ok(sent.vote) } else { Err(SendError::Outdated) });
         self.snapshot_pause = match &sent {
             // Cheap to try again, and openraft pauses too.
             Ok(_) | Err(SendError::NoReceiver(_)) => Duration::ZERO,
             Err(_) => (self.snapshot_pause * 2).clamp(SNAPSHOT_PAUSE_MIN, SNAPSHOT_PAUSE_MAX),
         };
         match sent {
-            Ok(vote) => Ok(SnapshotResponse::new(vote.into())),
+            Ok(vote) => Ok(SnapshotResponse::new(vote)),
             // openraft retries other kinds of errors at once.
             Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
         }
@@ -265,7 +282,7 @@ pub(crate) enum AppendReply {
 
 /// A response that no follower can give to the request.
 #[derive(Debug, thiserror::Error)]
-#[error("the response does not match the append")]
+#[error("invalid response to an append: a partial success, or a conflict without a previous entry")]
 struct UnexpectedReply;
 
 impl From<&AppendResult<TypeConfig>> for AppendReply {

@@ -22,11 +22,11 @@ pub(crate) fn settings(config: &Config, cluster_id: u64) -> Result<Arc<openraft:
         election_timeout_min: election_timeout_max / 2,
         election_timeout_max,
         enable_pre_vote: Some(true),
-        // Otherwise a restarted leader campaigns at once: without a pre-vote, which interrupts its successor, and even if it is
-        // suspended.
+        // With `true`, a restarted leader campaigns at once, even if it is suspended. It skips the pre-vote, so it would depose its
+        // successor.
         enable_leader_restore: Some(false),
-        // A leader that lost its quorum sends no heartbeats, entries or snapshots for this time, so that the others may elect. This is
-        // the shortest value that is allowed.
+        // A leader without a quorum alternately pauses and sends for this time, so that the others may elect. The pause also holds back
+        // entries and snapshots. This is the shortest value that is allowed.
         quorum_loss_probe_interval: Some(2 * election_timeout_max),
         // A follower that runs on an older copy of its data gets the lost entries again. Members of the simulation never lose
         // acknowledged entries, so there openraft's assertion against that stays on.

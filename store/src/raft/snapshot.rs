@@ -90,6 +90,9 @@ pub(crate) enum SendError {
     /// The checkpoint must not be installed any more, see [`Checkpoints::is_current`].
     #[error("the log after the snapshot was purged, or its database was found damaged, before it arrived")]
     Outdated,
+    /// A transfer was interrupted, and openraft has asked for a later position meanwhile.
+    #[error("the resumed snapshot is older than the requested one")]
+    Superseded,
     /// No repair was begun, because the receiver needs a regular snapshot.
     #[error("the member is behind the purged log and gets a regular snapshot first")]
     Behind,

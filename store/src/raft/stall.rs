@@ -1,6 +1,6 @@
 //! Detects a hanging disk, so that this member stops leading.
 //!
-//! A stalled member sends no heartbeats, entries or requests for votes, so the others elect another leader. If its log hangs, it also
+//! A stalled member sends no heartbeats, entries or requests for votes, so the others elect another leader. If it can accept no entries, it also
 //! rejects heartbeats. For Raft that is a loss of messages, so a wrong decision can cost an election but no data. The check runs before each
 //! message and not in a task, because the disk can block every thread of consensus.
 

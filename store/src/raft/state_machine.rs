@@ -50,9 +50,8 @@ impl StateMachine {
     /// task that applies entries.
     ///
     /// # Errors
-    /// The repair is not needed any more, or the log after the snapshot is gone. Nothing was replaced then.
-    /// Any other error stops the member, as it does during the
-    /// installation of a regular snapshot. The next start removes the database that is not selected.
+    /// Fails without a change if the member is no longer suspended, or if the log does not continue the snapshot. An error during the
+    /// installation or the replay stops the member, as for a regular snapshot. The next start removes the database that is not selected.
     pub(super) async fn replace(mut self, snapshot: PreparedSnapshot) -> io::Result<()> {
         let (covered, applied) = (snapshot.meta().last_log_id, self.state.position().last);
         // A regular snapshot has replaced the database meanwhile, and openraft is about to purge the log up to that one.

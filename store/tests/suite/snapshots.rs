@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use store::peer::Method;
 
 /// More calls than a snapshot in these tests takes.
@@ -57,6 +58,15 @@ impl Behind {
         self.cluster.member(self.leader).flush().await.unwrap();
     }
 
+    /// Stops the third member and holds all heartbeats, until the leader reports that it has no quorum.
+    async fn take_quorum_from_leader(&mut self) -> Arc<Gate> {
+        self.cluster.stop_member(3 - self.leader - self.away).await;
+        let heartbeats = self.cluster.net.hold(Method::Append, None, false, 0);
+        let has_no_quorum = || async { (self.cluster.member(self.leader).status().leader == 0).then_some(()) };
+        eventually("the leader has no quorum", has_no_quorum).await;
+        heartbeats
+    }
+
     /// Waits until the member that was away has a value.
     async fn caught_up(&self, value: &str) {
         let store = self.cluster.client(self.away);
@@ -98,7 +108,7 @@ async fn a_slow_member_needs_one_snapshot_while_clients_write() {
 #[tokio::test]
 async fn a_snapshot_continues_after_the_leader_was_without_a_quorum() {
     let mut behind = Behind::start().await;
-    let (leader, away) = (behind.leader, behind.away);
+    let away = behind.away;
     let gate = behind.cluster.net.hold_snapshots(0);
     behind.cluster.start_member(away).await;
     let received = Arc::<Mutex<HashSet<_>>>::default();
@@ -110,12 +120,38 @@ async fn a_snapshot_continues_after_the_leader_was_without_a_quorum() {
     gate.permits.add_permits(2);
     eventually("a transfer", || async { (received.lock().len() == 1).then_some(()) }).await;
 
-    behind.cluster.stop_member(3 - leader - away).await;
-    let heartbeats = behind.cluster.net.hold(Method::Append, None, false, 0);
-    let has_no_quorum = || async { (behind.cluster.member(leader).status().leader == 0).then_some(()) };
-    eventually("the leader has no quorum", has_no_quorum).await;
+    let heartbeats = behind.take_quorum_from_leader().await;
     heartbeats.permits.close();
     gate.permits.close();
     behind.caught_up("old").await;
     assert_eq!(received.lock().len(), 1, "the transfer began again");
+}
+
+/// The member may have elected another leader since it sent that response.
+#[tokio::test]
+async fn an_old_response_to_a_snapshot_does_not_confirm_the_leader() {
+    let mut behind = Behind::start().await;
+    let (leader, away) = (behind.leader, behind.away);
+    let revision = behind.cluster.member(leader).status().revision;
+    let responses = behind.cluster.net.hold(Method::Snapshot, None, true, 0);
+    behind.cluster.start_member(away).await;
+    let passed = AtomicUsize::new(0);
+    eventually("only the last response is missing", || async {
+        let reached = responses.reached.load(Ordering::SeqCst);
+        let is_installed = behind.cluster.member(away).status().revision >= revision;
+        if !is_installed {
+            responses.permits.add_permits(reached - passed.swap(reached, Ordering::SeqCst));
+        }
+        is_installed.then_some(())
+    })
+    .await;
+    // With a shorter log, the member cannot replace the leader.
+    put_at(&behind.cluster.client(leader), "key", "new").await;
+
+    let heartbeats = behind.take_quorum_from_leader().await;
+    responses.permits.close();
+    let read = tokio::time::timeout(Duration::from_secs(3), behind.cluster.client(leader).range(get("key"))).await;
+    assert!(!matches!(read, Ok(Ok(_))), "the leader served a read without a quorum");
+    heartbeats.permits.close();
+    behind.caught_up("new").await;
 }

@@ -261,7 +261,7 @@ async fn an_invalid_change_fails_also_if_it_has_to_wait_for_a_leader() {
     assert_eq!((removed, promoted), (Err(Error::MEMBER_NOT_FOUND), Err(Error::MEMBER_NOT_LEARNER)));
 }
 
-/// The heartbeats that confirm reads must not keep the third member from campaigning.
+/// The heartbeats that confirm reads must not prevent an election.
 #[tokio::test(start_paused = true)]
 async fn writes_resume_despite_reads_if_the_successor_of_the_leader_has_crashed() {
     for (size, reader) in [(3, 0), (3, 2), (5, 0), (5, 2)] {

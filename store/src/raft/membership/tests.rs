@@ -224,11 +224,11 @@ fn a_member_that_is_being_removed_does_not_count_for_the_next_removal() {
 #[test]
 fn a_change_of_the_voters_takes_two_entries() {
     let current = Membership::new_with_defaults(vec![(1..=4).collect()], [5]);
-    assert_eq!(enter_joint(&ChangeMembers::RemoveNodes([5].into()), &current), None);
-    let joint = enter_joint(&ChangeMembers::RemoveVoters([4].into()), &current).unwrap();
+    assert_eq!(joint_membership(&ChangeMembers::RemoveNodes([5].into()), &current), None);
+    let joint = joint_membership(&ChangeMembers::RemoveVoters([4].into()), &current).unwrap();
     assert_eq!(joint, Membership::new_with_defaults(vec![(1..=4).collect(), (1..=3).collect()], [5]));
-    assert_eq!(enter_joint(&leave_joint(), &joint), None);
-    let left = leave_joint().apply(&joint, false).unwrap();
+    assert_eq!(joint_membership(&leave_joint_change(), &joint), None);
+    let left = leave_joint_change().apply(&joint, false).unwrap();
     assert_eq!(left, Membership::new_with_defaults(vec![(1..=3).collect()], [5]));
 }
 

@@ -20,7 +20,7 @@ use crate::error::Removed;
 use crate::peer::{CallError, Method, Target};
 use crate::raft::codec;
 use crate::raft::forward::WireError;
-use crate::raft::membership::{MemberChange, Step, View, enter_joint, leave_joint, plan};
+use crate::raft::membership::{MemberChange, Step, View, joint_membership, leave_joint_change, plan};
 use crate::raft::records::VERSION_WITH_JOINED;
 use crate::raft::types::{ChangeMembers, Payload};
 
@@ -137,7 +137,7 @@ impl Replica {
                     return Ok(Changed { id: change.member(), index });
                 }
                 Step::Wait => {}
-                Step::LeaveJoint => drop(self.apply_change(leave_joint(), deadline).await?),
+                Step::LeaveJoint => drop(self.apply_change(leave_joint_change(), deadline).await?),
                 Step::Change(changes) => {
                     let id = match &changes {
                         ChangeMembers::AddNodes(nodes) => nodes.keys().next().copied().unwrap_or_default(),
@@ -166,12 +166,12 @@ impl Replica {
     async fn apply_change(&self, changes: ChangeMembers, deadline: Instant) -> Result<Option<u64>, Error> {
         let current = Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config);
         let entries = async {
-            let Some(joint) = enter_joint(&changes, current.membership()) else {
+            let Some(joint) = joint_membership(&changes, current.membership()) else {
                 return self.raft.change_membership(changes, false).await;
             };
-            let is_unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
-            self.raft.append_membership(joint, Payload::Blank, [is_unchanged]).await?;
-            self.raft.change_membership(leave_joint(), false).await
+            let precondition = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+            self.raft.append_membership(joint, Payload::Blank, [precondition]).await?;
+            self.raft.change_membership(leave_joint_change(), false).await
         };
         match timeout_at(deadline, entries).await.map_err(|_| Error::TIMEOUT)? {
             Ok(response) => {
@@ -233,7 +233,7 @@ impl Replica {
     ///
     /// # Errors
     /// "not leader"; "bad leader transferee" if the other one is no voter; "unhealthy cluster" if it does not respond or is
-    /// suspended.
+    /// suspended; a timeout if it does not take over.
     pub(crate) async fn move_leader(&self, id: u64) -> Result<(), Error> {
         self.change_members_here(&MemberChange::Lead { id }, Instant::now() + REQUEST_TIMEOUT).await.map(drop)
     }
@@ -353,7 +353,7 @@ impl Replica {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (promotable, is_joint) = self.view(|view| (view.promotable(), view.is_joint()));
         if is_joint && let Ok(_one_at_a_time) = self.changing_members.try_lock() {
-            if let Err(error) = self.apply_change(leave_joint(), deadline).await {
+            if let Err(error) = self.apply_change(leave_joint_change(), deadline).await {
                 tracing::info!(%error, "failed to complete a change of the members; retrying");
             }
         } else if let Some(id) = promotable

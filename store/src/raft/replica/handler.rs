@@ -51,12 +51,10 @@ impl Replica {
                     }
                     return Err(PAUSED.into());
                 }
-                // openraft acknowledges a heartbeat without waiting for the disk, so the leader would count on this member.
-                if request.entries.is_empty() && self.stall.check(Instant::now()) == Err(Stalled::Write) {
-                    return Err(Stalled::Write.to_string());
-                }
-                if !request.entries.is_empty() {
-                    self.wait_for_apply_backlog().await;
+                if request.entries.is_empty() {
+                    self.check_can_append().map_err(|error| text(&error))?;
+                } else if let Some(index) = self.apply_backlog() {
+                    self.state.wait_applied(index).await;
                 }
                 let response = self.raft.append_entries(request).await.map_err(|error| text(&error))?;
                 if !matches!(response, Err(AppendError::HigherVote(_))) {
@@ -102,14 +100,20 @@ impl Replica {
         }
     }
 
-    /// Waits while committed entries before the last [`UNAPPLIED_BYTES_MAX`] of the log are not applied.
-    async fn wait_for_apply_backlog(&self) {
-        // An entry that is not committed may depend on this append, so it cannot be waited for.
-        let Some(committed) = self.log.committed() else { return };
-        let needed = self.log.before_last(UNAPPLIED_BYTES_MAX).min(committed.index);
-        if self.state.applied_index() < needed {
-            self.state.wait_applied(needed).await;
+    /// Fails if a hanging disk keeps this member from accepting entries. openraft would still acknowledge heartbeats, and the leader
+    /// would count on this member.
+    fn check_can_append(&self) -> Result<(), Stalled> {
+        match self.stall.check(Instant::now()) {
+            Err(Stalled::Apply) if self.apply_backlog().is_none() => Ok(()),
+            outcome => outcome,
         }
+    }
+
+    /// The entry that must be applied before further ones are accepted, if more than [`UNAPPLIED_BYTES_MAX`] of the log are not applied.
+    fn apply_backlog(&self) -> Option<u64> {
+        // An entry that is not committed may depend on the next append, so it cannot be waited for.
+        let needed = self.log.before_last(UNAPPLIED_BYTES_MAX).min(self.log.committed()?.index);
+        (self.state.applied_index() < needed).then_some(needed)
     }
 
     /// Reads a request for a vote. Fails if the candidate must not be elected.
@@ -136,44 +140,57 @@ mod tests {
     use store_types::etcdserverpb::PutRequest;
     use store_types::{Command, Operation};
 
+    const LEADER: u64 = 7;
+    const TERM: u64 = 100;
+
+    /// Sends a committed entry, or a heartbeat without a payload. `None` if there is no response in time.
+    async fn append(replica: &Replica, payload: Option<Payload>, limit: Duration) -> Option<Result<Bytes, String>> {
+        let prev_log_id = replica.log.last();
+        let log_id = LogId::new_term_index(TERM, prev_log_id.unwrap().index + 1);
+        let leader_commit = payload.is_some().then_some(log_id);
+        let entries = payload.map(|payload| Entry { log_id, payload }).into_iter().collect();
+        let request =
+            AppendEntriesRequest { vote: Vote::new_committed(TERM, LEADER), prev_log_id, entries, leader_commit };
+        tokio::time::timeout(limit, replica.handle(LEADER, Method::Append, network::encode_append(&request))).await.ok()
+    }
+
     /// Many threads, because each task that reads the index blocks one.
     #[tokio::test(flavor = "multi_thread", worker_threads = 8)]
     async fn a_follower_accepts_no_entries_while_too_many_wait_to_be_applied() {
-        const TERM: u64 = 100;
+        const ENTRIES_MAX: u64 = (UNAPPLIED_BYTES_MAX >> 20) + 16;
+        let (short, long) = (Duration::from_secs(2), Duration::from_secs(60));
         let folder = tempfile::tempdir().unwrap();
-        let config =
-            crate::Config { election_timeout: Duration::from_secs(60), ..crate::Config::single(folder.path()) };
+        let single = crate::Config::single(folder.path());
+        let config = crate::Config { election_timeout: long, disk_stall_timeout: short / 2, ..single };
         let member = crate::start(config, &daemon::Supervisor::new()).await.unwrap();
         let store = member.local_store();
         let replica = store.replica();
+        // The member proposes nothing after this entry.
+        while replica.state.cluster_version() < store_types::version::NEWEST {
+            tokio::task::yield_now().await;
+        }
         let put = PutRequest { key: "key".into(), value: vec![0; 1 << 20].into(), ..Default::default() };
         let batch = Batch::new(vec![Command { time_unix_ms: 0, operation: Operation::Put(put) }], 1);
-        let is_accepted = async |limit: Duration| {
-            let prev_log_id = replica.log.last();
-            let log_id = LogId::new_term_index(TERM, prev_log_id.unwrap().index + 1);
-            let entries = vec![Entry { log_id, payload: Payload::Normal(batch.clone()) }];
-            let vote = Vote::new_committed(TERM, 7);
-            let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: Some(log_id) };
-            tokio::time::timeout(limit, replica.handle(7, Method::Append, network::encode_append(&request)))
-                .await
-                .is_ok()
-        };
+        let entry = || Some(Payload::Normal(batch.clone()));
 
         let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
         let state = std::sync::Arc::clone(replica.state());
         let holder = std::thread::spawn(move || {
             let _index = state.mvcc();
+            // The first call shows that the lock is held, and the second one waits until the sender is dropped.
             (released.recv(), released.recv())
         });
         release.send(()).unwrap();
         let mut accepted = 0;
-        while accepted < 80 && is_accepted(Duration::from_secs(2)).await {
+        while accepted < ENTRIES_MAX && append(replica, entry(), short).await.is_some_and(|reply| reply.is_ok()) {
             accepted += 1;
         }
+        let heartbeat = append(replica, None, short).await;
         drop(release);
         drop(holder.join());
-        assert!(accepted < 80);
-        assert!(is_accepted(Duration::from_secs(20)).await);
+        assert!(accepted < ENTRIES_MAX, "all entries were accepted");
+        assert!(matches!(heartbeat, Some(Err(_))), "the leader counts on this member");
+        append(replica, entry(), long).await.unwrap().unwrap();
         member.shut_down().await;
     }
 }
