@@ -288,7 +288,7 @@ pub async fn check(
         if has(Plugin::PodSecurity) { pod_security::check(registry, kind, cx, new, old).await? } else { Vec::new() };
     optional::check(registry, kind, cx, new, old).await?;
     kubernetes_service::check(registry, kind, cx, meta::name(new)).await?;
-    cluster_config_maps::check(registry, kind, cx, meta::name(new), [old, Some(new)]).await?;
+    cluster_config_maps::check(registry, kind, cx, meta::name(new), Some(new), old.is_none()).await?;
     match (kind.key(), old, cx.subresource) {
         (("", "persistentvolumeclaims"), Some(old), None) if has(Plugin::PersistentVolumeClaimResize) => {
             storage::check_resize(registry, kind, new, old).await?
@@ -314,7 +314,7 @@ pub async fn check(
 pub async fn delete(registry: &Registry, kind: &Kind, cx: &Cx<'_>, name: &str) -> Result<(), Status> {
     namespace_lifecycle::delete(kind, name)?;
     kubernetes_service::check(registry, kind, cx, name).await?;
-    cluster_config_maps::check(registry, kind, cx, name, [None, None]).await?;
+    cluster_config_maps::check(registry, kind, cx, name, None, false).await?;
     priority::delete_class(kind, name)
 }
 

@@ -6,6 +6,7 @@
 mod enforcement;
 mod sandboxes;
 
+pub use api_machinery::isolation::{LABEL, NAME_PREFIX};
 pub use enforcement::{Enforcement, NotEnforced};
 pub use sandboxes::{SandboxAddresses, SandboxPod};
 
@@ -16,11 +17,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Namespace of the ConfigMaps. It exists in every cluster, and has nothing that nodes must not read. The API server protects the ConfigMaps
-/// by their label and their names (`admission/cluster_config_maps.rs`).
+/// Namespace of the ConfigMaps. It exists in every cluster, and has nothing that nodes must not read.
 pub const NAMESPACE: &str = "kube-node-lease";
-/// Label of the ConfigMaps. Their annotation with the same key has the NetworkPolicy as `namespace/name`.
-pub const LABEL: &str = "raftsman.io/network-policy";
 /// Key of the data. A format gets a new key if older nodes would read it as allowing more connections.
 /// Servers are upgraded first, so a release must also write the format that the nodes of the previous release read.
 pub const DATA_KEY: &str = "v1.json";

@@ -19,6 +19,7 @@ mod formats;
 pub mod gotext;
 pub mod gvk;
 pub mod intstr;
+pub mod isolation;
 pub mod jsonpath;
 pub mod list;
 pub mod machines;

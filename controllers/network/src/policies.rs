@@ -1,5 +1,6 @@
 //! Keeps a ConfigMap with the resolved addresses of each NetworkPolicy, for the nodes. See [`api_client::isolation`].
 
+mod backlog;
 mod named;
 mod overflow;
 mod plan;
@@ -8,10 +9,11 @@ mod tests;
 
 use crate::{Context, NAME};
 use api_client::events::Level;
-use api_client::isolation::{DATA_KEY, LABEL, NAMESPACE, Policy};
+use api_client::isolation::{DATA_KEY, LABEL, NAME_PREFIX, NAMESPACE, Policy};
 use api_client::selector::selector_size;
 use api_client::worker::{self, Next};
 use api_client::{Budget, Informer, Key, Queue, Recorder};
+use backlog::Backlog;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
@@ -21,7 +23,7 @@ use parking_lot::Mutex;
 use plan::Cluster;
 use serde_json::json;
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +63,7 @@ struct Controller {
     queue: Queue<Key>,
     /// Namespaces with changed pods, as keys without a name. The empty key stands for a changed Namespace object.
     changed: Queue<Key>,
-    /// Policies whose current spec may not be in their ConfigMaps yet.
-    unwritten: Mutex<BTreeSet<Key>>,
+    backlog: Mutex<Backlog>,
     bytes: Mutex<Budget<NAMESPACE_BYTES_MAX>>,
     /// The last posted warning of each policy that exceeds a limit.
     warnings: Mutex<HashMap<Key, Warning>>,
@@ -85,7 +86,7 @@ pub fn start(Context { client, informers, recorder, term }: &Context) {
         api,
         queue: Queue::fair("network-policy"),
         changed: Queue::new("network-policy-search"),
-        unwritten: Mutex::default(),
+        backlog: Mutex::default(),
         bytes: Mutex::default(),
         warnings: Mutex::default(),
     });
@@ -103,9 +104,9 @@ impl Controller {
         self.policies.on_change(move |delta| {
             let key = Key::of(&**delta.object());
             match delta.states() {
-                [_, None] => drop(own.unwritten.lock().remove(&key)),
+                [_, None] => own.backlog.lock().finish(&key, u64::MAX),
                 [Some(old), Some(new)] if old.metadata.generation == new.metadata.generation => {}
-                _ => drop(own.unwritten.lock().insert(key.clone())),
+                _ => own.backlog.lock().change(&key),
             }
             own.queue.add(key);
         });
@@ -153,9 +154,10 @@ impl Controller {
             return Ok(Next::After(BATCH_DELAY));
         }
         let names = part_names(&key);
+        // Read before the policy, which then has all changes before this position.
+        let position = self.backlog.lock().position();
         let Some(policy) = self.policies.index().get(&key) else {
-            // Another policy may replace this one. Without either ConfigMap, nodes would not isolate the pods.
-            if self.has_unwritten_policy(&key.namespace) {
+            if !self.backlog.lock().may_delete(&key) {
                 return Ok(Next::After(BATCH_DELAY));
             }
             self.delete(&names).await?;
@@ -208,23 +210,9 @@ impl Controller {
                 self.write(&key, name, part).await?;
             }
         }
-        self.mark_written(&key, &policy);
+        self.backlog.lock().finish(&key, position);
         self.delete(&names[1 + further.len()..]).await?;
         Ok(Next::Wait)
-    }
-
-    fn has_unwritten_policy(&self, namespace: &str) -> bool {
-        let unwritten = self.unwritten.lock();
-        unwritten.range(Key::new(namespace, "")..).next().is_some_and(|key| key.namespace == namespace)
-    }
-
-    /// Records that the ConfigMaps have this policy, unless its spec has changed meanwhile.
-    fn mark_written(&self, key: &Key, written: &NetworkPolicy) {
-        let version = |policy: &NetworkPolicy| (policy.uid(), policy.metadata.generation);
-        let mut unwritten = self.unwritten.lock();
-        if self.policies.index().get(key).is_some_and(|current| version(&current) == version(written)) {
-            unwritten.remove(key);
-        }
     }
 
     fn stored(&self, name: &str) -> Option<Arc<ConfigMap>> {
@@ -282,5 +270,5 @@ fn part_names(policy: &Key) -> Vec<String> {
 
 /// A hash, because namespace and name together can be too long for a name.
 fn config_map_name(policy: &Key) -> String {
-    format!("network-policy-{:.32x}", Sha256::digest(policy.to_string()))
+    format!("{NAME_PREFIX}{:.32x}", Sha256::digest(policy.to_string()))
 }

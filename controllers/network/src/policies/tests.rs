@@ -55,7 +55,7 @@ fn controller_with(server: &Server, recorder: Recorder) -> Arc<Controller> {
         resolved: Informer::detached(),
         queue: Queue::fair("test"),
         changed: Queue::new("test"),
-        unwritten: Mutex::default(),
+        backlog: Mutex::default(),
         bytes: Mutex::default(),
         warnings: Mutex::default(),
     })

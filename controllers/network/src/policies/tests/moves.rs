@@ -93,3 +93,30 @@ async fn the_config_map_of_a_deleted_policy_stays_until_its_replacement_is_writt
     write_config_map(&controller, &server, new, spec).await;
     assert_eq!(deletions().await, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn later_changes_of_other_policies_do_not_keep_a_deleted_one() {
+    let server = Server::default();
+    let controller = controller(&server);
+    controller.follow();
+    let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
+    let (deleted, busy) = (Key::new("a", "deleted"), Key::new("a", "busy"));
+    let change_busy = |generation: i64| {
+        let version = generation.to_string();
+        let metadata = json!({"namespace": "a", "name": "busy", "generation": generation, "resourceVersion": version});
+        let policy = json!({"metadata": metadata, "spec": spec});
+        controller.policies.apply(from_value(policy).unwrap());
+    };
+    for key in [&deleted, &busy] {
+        write_config_map(&controller, &server, key.clone(), spec.clone()).await;
+    }
+    update_informer(&controller, &server);
+    change_busy(1);
+    controller.policies.delete(&deleted);
+    for key in [&deleted, &busy] {
+        Arc::clone(&controller).reconcile(key.clone()).await.unwrap();
+    }
+    change_busy(2);
+    Arc::clone(&controller).reconcile(deleted).await.unwrap();
+    assert!(server.writes().iter().any(|write| write.starts_with("DELETE")));
+}
