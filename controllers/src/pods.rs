@@ -206,14 +206,14 @@ pub(crate) async fn patch_condition(client: &Client, pod: &Pod, condition: Value
     patch_condition_if(client, pod, json!({ "uid": pod.metadata.uid }), condition).await
 }
 
-/// Sets a condition if the pod still has these `metadata`.
+/// Sets a condition if the pod still has the `uid` or `resourceVersion` in `preconditions`.
 pub(crate) async fn patch_condition_if(
     client: &Client,
     pod: &Pod,
-    metadata: Value,
+    preconditions: Value,
     condition: Value,
 ) -> Result<(), kube::Error> {
-    let patch = Patch::Strategic(json!({ "metadata": metadata, "status": { "conditions": [condition] } }));
+    let patch = Patch::Strategic(json!({ "metadata": preconditions, "status": { "conditions": [condition] } }));
     ignore_gone_or_changed(api_of(client, pod).patch_status(name(&pod.metadata), &PatchParams::default(), &patch).await)
 }
 

@@ -20,12 +20,15 @@ use kube::{Api, Client};
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 const NAME: &str = "disruption-controller";
 /// Source of events, as in kube-controller-manager.
 const COMPONENT: &str = "controllermanager";
 /// kube-controller-manager has one worker for each queue.
 const WORKERS: usize = 1;
+/// Time after which a budget is reconciled again if the pods are being listed.
+const LISTING_RETRY: Duration = Duration::from_secs(1);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -83,7 +86,12 @@ impl Controller {
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(budget) = self.context.informers.budgets.index().get(&key) else { return Ok(Next::Wait) };
-        let pods = self.context.informers.pods.index().in_namespace(&key.namespace);
+        let informer = &self.context.informers.pods;
+        let (was_listing, pods) = (informer.is_listing(), informer.index().in_namespace(&key.namespace));
+        // During a list, the index has pods that have become ready, and still the deleted ones.
+        if was_listing || informer.is_listing() {
+            return Ok(Next::After(LISTING_RETRY));
+        }
         let size = selector_size(selector_of(&budget));
         let pods = selected(pods, size, |pod| matches_labels(selector_of(&budget), pod.metadata.labels.as_ref())).await;
         if pods.is_empty() {
@@ -232,8 +240,8 @@ impl Controller {
             "lastTransitionTime": Time(now), "observedGeneration": pod.metadata.generation,
         });
         // A new eviction may have set the condition again. After a conflict, the change of the pod queues it again.
-        let is_unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
-        patch_condition_if(&self.client, &pod, is_unchanged, condition).await?;
+        let preconditions = json!({ "resourceVersion": pod.metadata.resource_version });
+        patch_condition_if(&self.client, &pod, preconditions, condition).await?;
         Ok(Next::Wait)
     }
 }
