@@ -195,7 +195,7 @@ impl<K: Cached> Informer<K> {
 
     /// Begins a full list as if the watch had reported its first object, for tests.
     pub fn begin_list(&self) {
-        self.shared.begin_list();
+        self.shared.mark_listing();
     }
 
     /// Ends a full list that had the objects with these keys, for tests.
@@ -254,7 +254,7 @@ impl<K: Cached> Shared<K> {
         deleted.iter().for_each(|delta| call(&handlers, Some(delta)));
     }
 
-    fn begin_list(&self) {
+    fn mark_listing(&self) {
         self.is_listing.store(true, Ordering::Relaxed);
     }
 

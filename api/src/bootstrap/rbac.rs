@@ -79,7 +79,8 @@ async fn write_one(
 }
 
 /// Adds missing rules, subjects, selectors and labels of the default, and removes the withdrawn ones. Returns `None` if nothing
-/// changes. Additions by users are kept. The rules of an aggregated role are set by its controller.
+/// changes. Additions by users are kept, except an aggregation rule if the default has none. The rules of an aggregated role are set
+/// by its controller.
 fn reconcile(existing: &Value, default: &policy::Default) -> Option<Value> {
     if has_other_role(existing, default) {
         return None;

@@ -161,11 +161,11 @@ impl Controller {
             now: Timestamp::now(),
         };
         let plan = plan::plan(&observed);
-        let outcome = self.carry_out(&observed, &key, &plan.action).await;
-        // The retry after a failure can be later than the Job's deadline.
-        if let Some(delay) = plan.recheck.filter(|_| outcome.is_err()) {
+        // Before any request, because the retry after a failure can be later than the Job's deadline.
+        if let Some(delay) = plan.recheck {
             self.queue.add_after(key.clone(), delay);
         }
+        let outcome = self.carry_out(&observed, &key, &plan.action).await;
         let tracking = track::track(&observed, &plan, outcome.is_ok());
         let memory = Memory { failures: plan.failures, ..memory.clone() };
         self.count(&job, &key, tracking, memory, observed.now).await?;
@@ -207,7 +207,7 @@ impl Controller {
             Action::Stop(pods) => self.pods.delete(job, key, pods).await,
             Action::Remove(pods) => {
                 let (uids, outcome) = self.pods.release(key, pods, TRACKING).await;
-                // Without their finalizer they are no longer counted, so they must not keep running.
+                // The released pods are deleted even after an error, because they are not counted without the finalizer.
                 let released: Vec<_> = pods.iter().filter(|pod| uids.contains(uid(&pod.metadata))).cloned().collect();
                 outcome.and(self.pods.delete(job, key, &released).await)
             }

@@ -200,7 +200,7 @@ impl<K: Cached> Watch<K> {
 
     /// Applies an item of a list or an initial event. These are not ordered by version.
     fn apply_listed(&self, object: Decoded<K>, listed: &mut BTreeSet<Key>) {
-        self.shared.begin_list();
+        self.shared.mark_listing();
         let key = key_of(&object);
         // Handlers may keep the known object, so an equal copy in the index would double its memory.
         let is_known = self.shared.index.get(&key).zip(object.as_ref().ok()).is_some_and(|(known, new)| {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
-/// Extension of the file beside the folder of a volume that has the ID of its image.
+/// Extension of the file that stores a volume's image ID, next to the volume's folder.
 const ID_EXTENSION: &str = "id";
 
 impl Worker {
