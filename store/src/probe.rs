@@ -35,8 +35,6 @@ pub(crate) use disabled::{applied, members_changed, planted, writing};
 pub enum Bug {
     /// An entry counts as durable before it is on disk (etcd bug 14370).
     AcknowledgeBeforeDisk,
-    /// A vote counts as durable before it is on disk.
-    VoteBeforeDisk,
     /// A vote is given to a candidate whose log is shorter.
     VoteForShorterLog,
     /// A linearizable read does not ask the leader.

@@ -5,7 +5,6 @@ use store_simulated::probe::Bug;
 /// All bugs.
 pub const ALL: &[Bug] = &[
     Bug::AcknowledgeBeforeDisk,
-    Bug::VoteBeforeDisk,
     Bug::VoteForShorterLog,
     Bug::ReadWithoutLeader,
     Bug::ReuseReadIndex,

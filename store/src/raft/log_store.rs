@@ -358,11 +358,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let record = Record::Vote { payload: codec::encode(&VoteRecord::from(vote)) };
-        if planted(Bug::VoteBeforeDisk) {
-            self.shared.log.append(vec![record], |_| {});
-        } else {
-            self.append_and_wait(vec![record]).await?;
-        }
+        self.append_and_wait(vec![record]).await?;
         self.shared.state.lock().vote = Some(*vote);
         Ok(())
     }
@@ -435,6 +431,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_vote_is_saved_only_when_it_is_on_disk() {
+        use store_wal::{Environment, Options, Writing, disk::MemoryDisk};
+        let open = |disk: MemoryDisk| {
+            let options = Options { segment_bytes: 64 << 10, ..Options::new("/wal") };
+            let environment = Environment { disk: Arc::new(disk), writing: Writing::Manual, ..Default::default() };
+            let (log, recovered) = Log::open_with(options, environment).unwrap();
+            LogStore::new(log, &recovered, store_types::version::NEWEST).unwrap()
+        };
+        let (disk, vote) = (MemoryDisk::new(0), Vote::new(2, 7));
+        let store = open(disk.clone());
+        let mut writer = store.clone();
+        let mut saving = std::pin::pin!(writer.save_vote(&vote));
+        assert!(futures::poll!(&mut saving).is_pending());
+        assert_eq!(store.vote(), None);
+        store.shared.log.write_queued();
+        saving.await.unwrap();
+        assert_eq!(open(disk.image(0)).vote(), Some(vote));
+    }
 
     #[test]
     fn applied_entries_stay_in_memory_only_while_entries_are_sent_to_others() {
