@@ -104,7 +104,7 @@ impl Controller {
         self.policies.on_change(move |delta| {
             let key = Key::of(&**delta.object());
             match delta.states() {
-                [_, None] => own.backlog.lock().finish(&key, u64::MAX),
+                [_, None] => own.backlog.lock().delete(&key),
                 [Some(old), Some(new)] if old.metadata.generation == new.metadata.generation => {}
                 _ => own.backlog.lock().change(&key),
             }

@@ -31,7 +31,13 @@ impl Backlog {
         self.unwritten.entry(key.clone()).or_insert(number..number).end = self.next;
     }
 
-    /// Records that the changes of a policy before `position` are written, or are no longer needed.
+    /// Records that a policy was deleted. Its unwritten changes are no longer needed.
+    pub(super) fn delete(&mut self, key: &Key) {
+        self.unwritten.remove(key);
+        self.deleted.remove(key);
+    }
+
+    /// Records that the changes of a policy before `position` are written.
     pub(super) fn finish(&mut self, key: &Key, position: u64) {
         let Some(numbers) = self.unwritten.get_mut(key) else { return };
         numbers.start = numbers.start.max(position);

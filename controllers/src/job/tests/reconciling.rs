@@ -144,17 +144,19 @@ async fn a_suspension_deletes_the_other_pods_if_one_keeps_its_finalizer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_is_queued_at_its_deadline_also_if_its_pods_are_rejected() {
-    let server = Server::with([(JOB, job(json!({"activeDeadlineSeconds": 5})))]);
-    let own = server.clone();
-    let client =
-        testing::client_with(&server, move |_, path| own.fail_requests(path.ends_with("/pods").then_some(403)));
-    let context = testing::context(&client);
-    let controller = Controller::new(&context);
-    context.informers.jobs.apply(testing::typed(server.get(JOB).unwrap()));
-    let queued = controller.queue.next().await;
-    controller.reconcile(key()).await.unwrap_err();
-    controller.queue.done(&queued);
-    let next = tokio::time::timeout(std::time::Duration::from_secs(6), controller.queue.next()).await;
-    assert_eq!(next.ok(), Some(key()));
+async fn a_job_is_queued_at_its_deadline_also_if_a_request_fails() {
+    for failing in ["/pods", "/status"] {
+        let server = Server::with([(JOB, job(json!({"activeDeadlineSeconds": 5})))]);
+        let own = server.clone();
+        let client =
+            testing::client_with(&server, move |_, path| own.fail_requests(path.ends_with(failing).then_some(403)));
+        let context = testing::context(&client);
+        let controller = Controller::new(&context);
+        context.informers.jobs.apply(testing::typed(server.get(JOB).unwrap()));
+        let queued = controller.queue.next().await;
+        controller.reconcile(key()).await.unwrap_err();
+        controller.queue.done(&queued);
+        let next = tokio::time::timeout(std::time::Duration::from_secs(6), controller.queue.next()).await;
+        assert_eq!(next.ok(), Some(key()));
+    }
 }
