@@ -169,8 +169,7 @@ impl Controller {
         let tracking = track::track(&observed, &plan, outcome.is_ok());
         let memory = Memory { failures: plan.failures, ..memory.clone() };
         self.count(&job, &key, tracking, memory, observed.now).await?;
-        outcome?;
-        Ok(plan.recheck.map_or(Next::Wait, Next::After))
+        outcome.map(|()| Next::Wait)
     }
 
     async fn claim(&self, job: &Job, key: &Key) -> Result<Vec<Arc<Pod>>, kube::Error> {

@@ -119,11 +119,12 @@ impl Connection {
         if !is_resumed {
             return Ok(sent.vote.into());
         }
-        // openraft records that the receiver has the position of this call, and that it had our vote when this call began. But its
-        // response can be older than this call, so only a heartbeat can confirm the leadership for reads.
+        // After a success, openraft assumes that the receiver has the position of this call.
         if sent.covered < wanted {
             return Err(SendError::Superseded);
         }
+        // It also takes the success as a confirmation of the leadership for reads. The response can be older than this call, so a
+        // heartbeat must confirm it. The result is kept until then, so that a failed heartbeat does not repeat the transfer.
         self.transfer = Mutex::new(Some(Box::pin(std::future::ready(Ok(sent)))));
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let response = self.append_entries(heartbeat, RPCOption::new(APPEND_TIMEOUT_MIN)).await;

@@ -193,6 +193,17 @@ async fn a_pull_that_cannot_be_recorded_locks_only_its_own_image() {
     }
 }
 
+/// Starts an agent that removes images after a minute without use, and waits for the container of its pod `a`.
+async fn start_collecting(root: &std::path::Path, runtime: &FaultyRuntime, supervisor: &Supervisor) -> FakeApi {
+    let (mut options, mut real) = options(root);
+    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}\nimageMaximumGCAge: 1m").unwrap().into();
+    options.real = Some(real);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("a"))]);
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, supervisor).await.unwrap();
+    until(|| has_container(runtime, 0)).await;
+    api
+}
+
 /// The fake runtime reports no digests, like containerd for an image with a manifest of schema 1.
 #[tokio::test(start_paused = true)]
 async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not() {
@@ -200,12 +211,7 @@ async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not
     for image in ["web", "imported"] {
         runtime.inner.pull_image(image, None).await.unwrap();
     }
-    let (mut options, mut real) = options(folder.path());
-    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}\nimageMaximumGCAge: 1m").unwrap().into();
-    options.real = Some(real);
-    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("a"))]);
-    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
-    until(|| has_container(&runtime, 0)).await;
+    let api = start_collecting(folder.path(), &runtime, &supervisor).await;
     let mut pulling = pod_without_pull("b");
     pulling["spec"]["containers"][0] = json!({"name": "c", "image": "pulled"});
     api.change("pods", pulling.clone());
@@ -220,12 +226,7 @@ async fn a_pulled_image_without_a_digest_is_collected_and_an_imported_one_is_not
 async fn the_image_of_a_mounted_volume_is_not_collected_although_no_pod_names_it() {
     let (folder, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
     runtime.inner.pull_image("web", None).await.unwrap();
-    let (mut options, mut real) = options(folder.path());
-    real.kubelet = kubelet_config("cgroupsPerQOS: false\nevictionHard: {}\nimageMaximumGCAge: 1m").unwrap().into();
-    options.real = Some(real);
-    let api = FakeApi::new([("nodes", node()), ("pods", pod_without_pull("a"))]);
-    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
-    until(|| has_container(&runtime, 0)).await;
+    let api = start_collecting(folder.path(), &runtime, &supervisor).await;
     let mut pulling = pod_without_pull("b");
     pulling["spec"]["containers"] = json!([{"name": "c", "image": "mounted"}, {"name": "d", "image": "unused"}]);
     api.change("pods", pulling.clone());

@@ -166,7 +166,9 @@ mod tests {
         let store = member.local_store();
         let replica = store.replica();
         // The member proposes nothing after this entry.
+        let deadline = Instant::now() + long;
         while replica.state.cluster_version() < store_types::version::NEWEST {
+            assert!(Instant::now() < deadline, "the cluster version was not raised");
             tokio::task::yield_now().await;
         }
         let put = PutRequest { key: "key".into(), value: vec![0; 1 << 20].into(), ..Default::default() };
