@@ -40,13 +40,14 @@ type Running = (Arc<MetadataInformer>, Supervisor);
 
 /// The first full list of an informer of any kind. One object that cannot be decrypted keeps it from arriving.
 pub(crate) trait FirstList: Send + Sync {
-    fn has_arrived(&self) -> bool;
+    /// False before the list has arrived, and while the informer waits for a further one.
+    fn is_current(&self) -> bool;
     fn arrival(&self) -> BoxFuture<'_, ()>;
 }
 
 impl<K: Cached> FirstList for Informer<K> {
-    fn has_arrived(&self) -> bool {
-        self.is_synced()
+    fn is_current(&self) -> bool {
+        Informer::is_current(self)
     }
 
     fn arrival(&self) -> BoxFuture<'_, ()> {

@@ -268,7 +268,7 @@ mod tests {
         informers.token_secrets = testing::unlisted(&term);
         informers.bootstrap_secrets = testing::unlisted(&term);
         for Entry(names, _, lists) in ENTRIES {
-            assert!(lists.iter().all(|list_of| list_of(&informers).has_arrived()), "{names:?}");
+            assert!(lists.iter().all(|list_of| list_of(&informers).is_current()), "{names:?}");
         }
     }
 

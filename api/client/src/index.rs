@@ -146,19 +146,27 @@ impl<K: Cached> Index<K> {
     /// Stores an object and returns the change, or `None` if uid and resourceVersion are the same as before.
     pub(crate) fn apply(&self, new: &Arc<K>) -> Option<Delta<K>> {
         let old = self.inner.write().put(new);
-        let is_same = old.as_ref().is_some_and(|old| {
-            old.meta().resource_version == new.meta().resource_version && old.meta().uid == new.meta().uid
-        });
-        (!is_same).then(|| Delta::Applied { old, new: Arc::clone(new) })
+        change(old, new)
     }
 
     pub(crate) fn delete(&self, key: &Key) -> Option<Delta<K>> {
         self.inner.write().remove(key).map(Delta::Deleted)
     }
 
-    /// The keys that are not in `listed`, the keys of a new list.
-    pub(crate) fn missing_from(&self, listed: &BTreeSet<Key>) -> Vec<Key> {
-        self.list().iter().map(|object| Key::of(object.as_ref())).filter(|key| !listed.contains(key)).collect()
+    /// Stores the `changed` objects that are in `keys` and deletes all others that are not, in one step for readers.
+    ///
+    /// Returns the additions, then the changes, then the deletions. A handler therefore knows the successor of an object, such as
+    /// a NetworkPolicy, before it loses the object itself.
+    pub(crate) fn replace(&self, changed: &[Arc<K>], keys: &BTreeSet<Key>) -> Vec<Delta<K>> {
+        let missing: Vec<Key> =
+            self.list().iter().map(|object| Key::of(object.as_ref())).filter(|key| !keys.contains(key)).collect();
+        let changed = changed.iter().filter(|new| keys.contains(&Key::of(new.as_ref())));
+        let mut inner = self.inner.write();
+        let mut deltas: Vec<_> = changed.filter_map(|new| change(inner.put(new), new)).collect();
+        deltas.extend(missing.iter().filter_map(|key| inner.remove(key)).map(Delta::Deleted));
+        drop(inner);
+        deltas.sort_by_key(|delta| !matches!(delta, Delta::Applied { old: None, .. }));
+        deltas
     }
 
     /// The objects with all of these properties, in key order.
@@ -244,6 +252,14 @@ impl<K: Cached> Inner<K> {
             }
         }
     }
+}
+
+/// `None` if uid and resourceVersion are the same as before.
+fn change<K: Cached>(old: Option<Arc<K>>, new: &Arc<K>) -> Option<Delta<K>> {
+    let is_same = old.as_ref().is_some_and(|old| {
+        old.meta().resource_version == new.meta().resource_version && old.meta().uid == new.meta().uid
+    });
+    (!is_same).then(|| Delta::Applied { old, new: Arc::clone(new) })
 }
 
 fn namespace_and_name<K: Cached>(object: &K) -> (&str, &str) {

@@ -5,6 +5,7 @@
 
 mod decode;
 mod factory;
+mod list;
 mod watch;
 mod writes;
 
@@ -19,6 +20,7 @@ use crate::{Cached, Index, Key, Queue};
 use daemon::{OnError, Supervisor, TaskKind};
 use kube::Api;
 use kube::api::WatchParams;
+use list::List;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -171,10 +173,15 @@ impl<K: Cached> Informer<K> {
         let _ = self.shared.listed_for.subscribe().wait_for(|number| *number >= self.term_number).await;
     }
 
-    /// True while a full list is being applied. The index then mixes two states: it has some of the new objects, and still the
-    /// deleted ones. This ends before the handlers of [`Self::on_list`] are called.
+    /// True if the informer is synced, and does not wait for a new list because its watch has expired or a term has joined.
+    pub fn is_current(&self) -> bool {
+        self.is_synced() && !self.shared.needs_list.load(Ordering::SeqCst)
+    }
+
+    /// True while the handlers get the changes at the end of a full list. The index already has all of them, but a state that a
+    /// handler keeps has only some. This ends before the handlers of [`Self::on_list`] are called.
     pub fn is_listing(&self) -> bool {
-        self.shared.is_listing.load(Ordering::Relaxed)
+        self.shared.is_listing.load(Ordering::SeqCst)
     }
 
     /// True if the index shows all changes up to this resourceVersion.
@@ -193,14 +200,19 @@ impl<K: Cached> Informer<K> {
         self.shared.delete(key, None);
     }
 
-    /// Begins a full list as if the watch had reported its first object, for tests.
+    /// Makes [`Self::is_current`] false until the next list, as if the watch had expired, for tests.
+    pub fn expire(&self) {
+        self.shared.set_needs_list(true);
+    }
+
+    /// Makes [`Self::is_listing`] true until [`Self::end_list`], for tests.
     pub fn begin_list(&self) {
-        self.shared.mark_listing();
+        self.shared.is_listing.store(true, Ordering::SeqCst);
     }
 
     /// Ends a full list that had the objects with these keys, for tests.
     pub fn end_list(&self, listed: &BTreeSet<Key>) {
-        self.shared.end_list(listed, None, self.term_number);
+        self.shared.end_list(&List { keys: listed.clone(), changed: Vec::new() }, None, self.term_number);
     }
 }
 
@@ -215,6 +227,8 @@ struct Shared<K> {
     listed_for: Sender<u64>,
     /// See [`Informer::is_listing`].
     is_listing: AtomicBool,
+    /// See [`Informer::is_current`].
+    needs_list: AtomicBool,
 }
 
 impl<K> Default for Shared<K> {
@@ -225,26 +239,18 @@ impl<K> Default for Shared<K> {
             seen: Sender::new(None),
             listed_for: Sender::new(0),
             is_listing: AtomicBool::new(false),
+            needs_list: AtomicBool::new(false),
         }
     }
 }
 
 impl<K: Cached> Shared<K> {
-    /// Applies an added or changed object. If it has the name of another object, which was deleted while the watch was
-    /// interrupted, handlers see the deletion of the old one and the addition of the new one. `seen` is the version that the
-    /// index shows completely with this change.
+    /// Applies an added or changed object. `seen` is the version that the index shows completely with this change.
     fn apply(&self, object: &Arc<K>, seen: Option<u64>) {
         let handlers = self.handlers.lock();
         let applied = self.index.apply(object);
         self.advance(seen);
-        match applied {
-            Some(Delta::Applied { old: Some(old), new }) if old.meta().uid != new.meta().uid => {
-                call(&handlers, Some(&Delta::Deleted(old)));
-                call(&handlers, Some(&Delta::Applied { old: None, new }));
-            }
-            Some(delta) => call(&handlers, Some(&delta)),
-            None => {}
-        }
+        applied.into_iter().for_each(|delta| report(&handlers, delta));
     }
 
     fn delete(&self, key: &Key, seen: Option<u64>) {
@@ -254,18 +260,20 @@ impl<K: Cached> Shared<K> {
         deleted.iter().for_each(|delta| call(&handlers, Some(delta)));
     }
 
-    fn mark_listing(&self) {
-        self.is_listing.store(true, Ordering::Relaxed);
+    fn set_needs_list(&self, needs_list: bool) {
+        self.needs_list.store(needs_list, Ordering::SeqCst);
     }
 
-    /// Ends a full list that counts for the terms up to `term_number`. Deletes the objects that are not in it.
-    fn end_list(&self, listed: &BTreeSet<Key>, seen: Option<u64>, term_number: u64) {
-        self.index.missing_from(listed).iter().for_each(|key| self.delete(key, None));
+    /// Applies a complete list that counts for the terms up to `term_number`.
+    fn end_list(&self, list: &List<K>, seen: Option<u64>, term_number: u64) {
         // Locked first, so that a controller which starts because of this list is not called for it.
         let handlers = self.handlers.lock();
+        self.is_listing.store(true, Ordering::SeqCst);
+        self.index.replace(&list.changed, &list.keys).into_iter().for_each(|delta| report(&handlers, delta));
+        self.set_needs_list(false);
         self.advance(seen);
         self.listed_for.send_replace(term_number);
-        self.is_listing.store(false, Ordering::Relaxed);
+        self.is_listing.store(false, Ordering::SeqCst);
         call(&handlers, None);
     }
 
@@ -279,6 +287,18 @@ impl<K: Cached> Shared<K> {
                 self.seen.receiver_count() > 0
             });
         }
+    }
+}
+
+/// Calls the handlers for a change. If an object has the name of another one, which was deleted while the watch was interrupted, they
+/// see the deletion of the old one and the addition of the new one.
+fn report<K: Cached>(handlers: &[(Supervisor, Handler<K>)], delta: Delta<K>) {
+    match delta {
+        Delta::Applied { old: Some(old), new } if old.meta().uid != new.meta().uid => {
+            call(handlers, Some(&Delta::Deleted(old)));
+            call(handlers, Some(&Delta::Applied { old: None, new }));
+        }
+        delta => call(handlers, Some(&delta)),
     }
 }
 

@@ -157,7 +157,8 @@ impl Controller {
         // Read before the policy, which then has all changes before this position.
         let position = self.backlog.lock().position();
         let Some(policy) = self.policies.index().get(&key) else {
-            if !self.backlog.lock().may_delete(&key) {
+            // At the end of a list, the index is ahead of the backlog.
+            if self.policies.is_listing() || !self.backlog.lock().may_delete(&key) {
                 return Ok(Next::After(BATCH_DELAY));
             }
             self.delete(&names).await?;

@@ -148,8 +148,8 @@ impl Scheduler {
             };
             let (popped, nominated, due) = {
                 let mut state = self.state.lock();
-                // During a list, deleted pods still occupy their nodes, and some new ones are missing. Read under the lock, because
-                // the first listed object can arrive at any time.
+                // While the changes of a list are handled, deleted pods still occupy their nodes, and some new ones are missing.
+                // Read under the lock, because the first change can arrive at any time.
                 let is_listing = self.pods.is_listing() || self.nodes.is_listing();
                 let popped = if is_listing { None } else { state.queue.pop(Instant::now()) };
                 state.cache.refresh(&mut snapshot);

@@ -20,15 +20,12 @@ use kube::{Api, Client};
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 const NAME: &str = "disruption-controller";
 /// Source of events, as in kube-controller-manager.
 const COMPONENT: &str = "controllermanager";
 /// kube-controller-manager has one worker for each queue.
 const WORKERS: usize = 1;
-/// Time after which a budget is reconciled again if the pods are being listed.
-const LISTING_RETRY: Duration = Duration::from_secs(1);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -86,12 +83,7 @@ impl Controller {
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, kube::Error> {
         let Some(budget) = self.context.informers.budgets.index().get(&key) else { return Ok(Next::Wait) };
-        let informer = &self.context.informers.pods;
-        let (was_listing, pods) = (informer.is_listing(), informer.index().in_namespace(&key.namespace));
-        // During a list, the index has pods that have become ready, and still the deleted ones.
-        if was_listing || informer.is_listing() {
-            return Ok(Next::After(LISTING_RETRY));
-        }
+        let pods = self.context.informers.pods.index().in_namespace(&key.namespace);
         let size = selector_size(selector_of(&budget));
         let pods = selected(pods, size, |pod| matches_labels(selector_of(&budget), pod.metadata.labels.as_ref())).await;
         if pods.is_empty() {

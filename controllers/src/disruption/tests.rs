@@ -255,21 +255,6 @@ async fn a_reset_condition_has_the_current_generation_and_no_reason() {
 }
 
 #[tokio::test]
-async fn a_budget_is_not_computed_while_the_pods_are_listed_again() {
-    let server = Server::default();
-    let context = context(&server.client());
-    let spec = json!({"minAvailable": 1, "selector": {}});
-    context.informers.budgets.apply(typed(json!({"metadata": {"name": "web", "namespace": "a"}, "spec": spec})));
-    let controller = Controller::new(&context);
-    context.informers.pods.begin_list();
-    let next = controller.reconcile(Key::new("a", "web")).await.unwrap();
-    assert_eq!((server.writes().len(), matches!(next, api_client::worker::Next::After(_))), (0, true));
-    context.informers.pods.end_list(&Default::default());
-    controller.reconcile(Key::new("a", "web")).await.unwrap();
-    assert_eq!(server.writes().len(), 1);
-}
-
-#[tokio::test]
 async fn a_newer_condition_than_that_of_the_informer_is_not_reset() {
     let path = "/api/v1/namespaces/a/pods/p";
     let condition = json!({"type": "DisruptionTarget", "status": "True"});

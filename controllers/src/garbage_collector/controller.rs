@@ -216,7 +216,7 @@ impl Collector {
             let is_done = node.is_terminating || self.graph.lock().has_all_owners(&node);
             return if is_done { Ok(Next::Wait) } else { self.collect(&node.identity).await };
         }
-        // The dependents of a new kind are not in the graph before its first list has arrived. Those that a foreground
+        // While a kind waits for a list, the graph lacks its new dependents. Those that a foreground
         // deletion misses are collected later, but those that orphaning misses would be lost.
         let wait_max = if collects { FIRST_LIST_WAIT_MAX } else { Duration::MAX };
         if self.is_switching.load(Ordering::SeqCst) || !self.kinds.unsynced(wait_max).is_empty() {

@@ -71,11 +71,11 @@ impl Kinds {
         })
     }
 
-    /// The kinds that were added within `age_max` and whose first list has not arrived, as `apiVersion kind`.
+    /// The kinds that were added within `age_max` and that wait for a list, as `apiVersion kind`.
     pub(super) fn unsynced(&self, age_max: Duration) -> Vec<String> {
         let kinds = self.0.lock();
         let unsynced = kinds.iter().filter(|(_, entry)| {
-            entry.list.as_ref().is_some_and(|list| !list.has_arrived()) && entry.added.elapsed() < age_max
+            entry.list.as_ref().is_some_and(|list| !list.is_current()) && entry.added.elapsed() < age_max
         });
         unsynced.map(|((api_version, kind), _)| format!("{api_version} {kind}")).collect()
     }

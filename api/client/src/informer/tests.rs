@@ -166,7 +166,30 @@ async fn a_list_that_is_interrupted_begins_again_and_deletes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_informer_is_listing_from_the_first_object_of_a_list_to_its_deletions() {
+async fn a_further_list_changes_the_index_in_one_step() {
+    let listed = [event("ADDED", "changed", "u", 7), event("ADDED", "new", "u", 8)];
+    let server = Server::new([
+        vec![event("ADDED", "changed", "u", 1), event("ADDED", "deleted", "u", 2), end_of_list(5)],
+        vec![gone()],
+        vec![event("ADDED", "changed", "u", 6), event("ADDED", "only-in-the-interrupted-list", "u", 6)],
+        listed.into_iter().chain([end_of_list(9)]).collect(),
+    ]);
+    let term = Supervisor::new();
+    let informer = Informer::<ConfigMap>::start(Api::all(server.client()), WatchParams::default(), &term);
+    informer.synced().await;
+    let (own, states) = (Arc::clone(&informer), Arc::new(Mutex::new(Vec::new())));
+    let (log, recorded) = (log(&informer), Arc::clone(&states));
+    informer.on_change(move |_| {
+        recorded.lock().push(own.index().list().iter().filter_map(|one| version(one.as_ref())).collect::<Vec<_>>());
+    });
+    seen(&informer, 9).await;
+    assert_eq!(log.lock()[2..], ["new u added", "changed u changed", "deleted u deleted"]);
+    assert_eq!(states.lock()[2..], [[7, 8]; 3]);
+    term.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_informer_is_listing_while_it_reports_the_changes_of_a_list() {
     let server = Server::new([
         vec![event("ADDED", "old", "u", 1), end_of_list(5), event("MODIFIED", "old", "u", 6)],
         vec![gone()],
@@ -178,8 +201,22 @@ async fn an_informer_is_listing_from_the_first_object_of_a_list_to_its_deletions
     let (log, recorded) = (log(&informer), Arc::clone(&states));
     informer.on_change(move |_| recorded.lock().push(own.is_listing()));
     seen(&informer, 9).await;
-    assert_eq!(*states.lock(), [true, false, true, true], "{:?}", log.lock());
+    assert_eq!(*states.lock(), [false, false, true, true], "{:?}", log.lock());
     assert!(!informer.is_listing());
+    term.shut_down();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_informer_is_not_current_between_the_expiry_of_its_watch_and_the_next_list() {
+    let server = Server::new([vec![end_of_list(5)], vec![gone()], vec![end_of_list(9)]]);
+    let term = Supervisor::new();
+    let informer = Informer::<ConfigMap>::start(Api::all(server.client()), WatchParams::default(), &term);
+    informer.synced().await;
+    assert!(informer.is_current());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!((server.starts().len(), informer.is_synced(), informer.is_current()), (2, true, false));
+    seen(&informer, 9).await;
+    assert!(informer.is_current());
     term.shut_down();
 }
 
@@ -236,6 +273,25 @@ async fn a_term_that_joins_a_lagging_watch_is_synced_only_after_a_new_list() {
     assert_eq!(server.starts(), [(String::new(), true), (String::new(), true)]);
     assert!(Arc::ptr_eq(&known, &joined.index().list()[0]));
     terms.iter().for_each(Supervisor::shut_down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_term_is_not_current_during_the_list_for_another_one() {
+    let server = Server::new([vec![end_of_list(5)]]);
+    let (factory, terms) = (InformerFactory::new(server.client()), [Supervisor::new(), Supervisor::new()]);
+    let running = factory.informer::<ConfigMap>(&terms[0]);
+    running.synced().await;
+    let _joined = factory.informer::<ConfigMap>(&terms[1]);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!((running.is_synced(), running.is_current()), (true, false));
+    terms.iter().for_each(Supervisor::shut_down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_among_the_initial_events_removes_its_object() {
+    let second = vec![event("ADDED", "x", "u", 6), event("DELETED", "x", "u", 7), end_of_list(9)];
+    let server = Server::new([vec![end_of_list(5)], vec![gone()], second]);
+    assert_eq!(changes_until(&server, 9).await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! Lists and watches the objects of a kind, and resumes the watch after interruptions (client-go: `Reflector`).
 
 use super::decode::{self, Decoded};
+use super::list::List;
 use super::{Shared, version};
 use crate::{Cached, Key, lists};
 use daemon::Supervisor;
@@ -11,7 +12,6 @@ use kube::api::{ListParams, WatchEvent, WatchParams};
 use kube::core::Request;
 use kube::{Api, Client, Error};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch::Sender;
@@ -71,6 +71,7 @@ impl<K: Cached> Watch<K> {
             let term_number = newest_term.borrow_and_update().0;
             if *self.shared.listed_for.borrow() < term_number {
                 *position = None;
+                self.shared.set_needs_list(true);
             }
             tokio::select! {
                 () = self.follow_with_retries(&mut position, term_number) => {}
@@ -98,11 +99,13 @@ impl<K: Cached> Watch<K> {
                 let seen = self.shared.seen.borrow().unwrap_or(0);
                 self.shared.advance(Some(seen));
                 self.shared.listed_for.send_replace(term_number);
+                self.shared.set_needs_list(false);
             } else if let Err(error) = outcome {
                 tracing::warn!(kind = std::any::type_name::<K>(), %error, "watch failed; resuming");
                 // The server no longer has the events since that version.
                 if matches!(&error, Error::Api(status) if status.code == 410) {
                     *position = None;
+                    self.shared.set_needs_list(true);
                 }
             }
             if start.elapsed() >= duration_min {
@@ -118,13 +121,13 @@ impl<K: Cached> Watch<K> {
     async fn list(&self, term_number: u64) -> Result<Option<u64>, Error> {
         let WatchParams { label_selector, field_selector, .. } = self.params.clone();
         let mut params = ListParams { label_selector, field_selector, ..ListParams::default() }.limit(PAGE_OBJECTS);
-        let mut listed = BTreeSet::new();
+        let mut listed = List::default();
         loop {
             let request =
                 if K::metadata_api() { self.request.list_metadata(&params) } else { self.request.list(&params) };
             let mut outcome: Result<(), Error> = Ok(());
             let apply = |item: Value| match decode::object(&item.to_string()) {
-                Ok(object) => self.apply_listed(object, &mut listed),
+                Ok(object) => self.add_listed(object, &mut listed),
                 Err(error) => outcome = Err(error),
             };
             let page = lists::for_each(&self.client, request.map_err(Error::BuildRequest)?, apply);
@@ -141,8 +144,8 @@ impl<K: Cached> Watch<K> {
 
     /// Applies the events of one watch until it ends. Without a position it begins with all existing objects.
     async fn follow(&self, position: &mut Option<u64>, term_number: u64) -> Result<(), Error> {
-        // Keys of the initial events; `None` when they are complete.
-        let mut listed = position.is_none().then(BTreeSet::new);
+        // The initial events; `None` when they are complete.
+        let mut listed = position.is_none().then(List::default);
         let params = WatchParams { send_initial_events: position.is_none(), ..self.params.clone() };
         // An empty version requests the current state. A new leader must see all writes of the previous one.
         let start = position.map(|version| version.to_string()).unwrap_or_default();
@@ -161,7 +164,7 @@ impl<K: Cached> Watch<K> {
             let version = match decode::event(&line.map_err(Error::ReadEvents)?) {
                 Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
                     if let Some(listed) = &mut listed {
-                        self.apply_listed(object, listed);
+                        self.add_listed(object, listed);
                         continue;
                     }
                     let version = version_of(&object);
@@ -169,6 +172,10 @@ impl<K: Cached> Watch<K> {
                     version
                 }
                 Ok(WatchEvent::Deleted(object)) => {
+                    if let Some(listed) = &mut listed {
+                        self.remove_listed(&key_of(&object), listed);
+                        continue;
+                    }
                     let version = version_of(&object);
                     self.shared.delete(&key_of(&object), version);
                     version
@@ -198,34 +205,56 @@ impl<K: Cached> Watch<K> {
         Ok(())
     }
 
-    /// Applies an item of a list or an initial event. These are not ordered by version.
-    fn apply_listed(&self, object: Decoded<K>, listed: &mut BTreeSet<Key>) {
-        self.shared.mark_listing();
+    /// Adds an item of a list or an initial event. These are not ordered by version.
+    fn add_listed(&self, object: Decoded<K>, list: &mut List<K>) {
         let key = key_of(&object);
-        // Handlers may keep the known object, so an equal copy in the index would double its memory.
-        let is_known = self.shared.index.get(&key).zip(object.as_ref().ok()).is_some_and(|(known, new)| {
-            let (known, new) = (known.meta(), new.meta());
-            new.resource_version.is_some() && known.resource_version == new.resource_version && known.uid == new.uid
-        });
-        listed.insert(key);
-        if !is_known {
-            self.apply(object, None);
+        let known = self.shared.index.get(&key);
+        match object {
+            // Handlers may keep the known object, so an equal copy in the index would double its memory.
+            Ok(new) if known.as_ref().is_some_and(|known| is_same_version(known.as_ref(), new.as_ref())) => {}
+            Ok(new) if self.is_first_list() => self.shared.apply(&trimmed(new), None),
+            Ok(new) => list.changed.push(trimmed(new)),
+            // As in `apply`, the known object stays unless it was replaced.
+            Err(identity) if known.is_some_and(|known| known.meta().uid != identity.uid) => return,
+            Err(_) => {}
         }
+        list.keys.insert(key);
+    }
+
+    /// Handles a deletion among the initial events, which client-go accepts too.
+    fn remove_listed(&self, key: &Key, list: &mut List<K>) {
+        list.keys.remove(key);
+        if self.is_first_list() {
+            self.shared.delete(key, None);
+        }
+    }
+
+    /// The first list is applied while it arrives. Nobody acts on it before its end, and handling all objects at once would block the
+    /// thread.
+    fn is_first_list(&self) -> bool {
+        self.shared.seen.borrow().is_none()
     }
 
     /// An object that cannot be decoded keeps its last known state: controllers would otherwise take it for deleted.
     fn apply(&self, object: Decoded<K>, seen: Option<u64>) {
         match object {
-            Ok(mut object) => {
-                Arc::make_mut(&mut object).trim();
-                self.shared.apply(&object, seen);
-            }
+            Ok(object) => self.shared.apply(&trimmed(object), seen),
             Err(identity) => match self.shared.index.get(&identity.key()) {
                 Some(replaced) if replaced.meta().uid != identity.uid => self.shared.delete(&identity.key(), seen),
                 _ => self.shared.advance(seen),
             },
         }
     }
+}
+
+fn trimmed<K: Cached>(mut object: Arc<K>) -> Arc<K> {
+    Arc::make_mut(&mut object).trim();
+    object
+}
+
+fn is_same_version<K: Cached>(known: &K, new: &K) -> bool {
+    let (known, new) = (known.meta(), new.meta());
+    new.resource_version.is_some() && known.resource_version == new.resource_version && known.uid == new.uid
 }
 
 fn key_of<K: Cached>(object: &Decoded<K>) -> Key {

@@ -8,6 +8,7 @@ use crate::testing;
 use api_client::testing::Server;
 use api_client::worker::Next;
 use api_client::{Informer, Key};
+use k8s_openapi::api::batch::v1::Job;
 use kube::core::{ApiResource, GroupVersionKind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -272,10 +273,24 @@ async fn a_deletion_that_needs_all_dependents_waits_for_the_lists_of_all_kinds()
 
 #[tokio::test(start_paused = true)]
 async fn orphaning_waits_for_the_list_of_a_shared_informer() {
+    check_that_orphaning_waits(testing::unlisted).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn orphaning_waits_for_the_list_after_an_expired_watch() {
+    check_that_orphaning_waits(|_| {
+        let jobs = Informer::detached();
+        jobs.expire();
+        jobs
+    })
+    .await;
+}
+
+async fn check_that_orphaning_waits(start_jobs: fn(&daemon::Supervisor) -> Arc<Informer<Job>>) {
     let mut cluster = Cluster::new([object("owner", &[], &[ORPHAN])]);
     cluster.watch();
     let mut context = testing::context(&cluster.server.client());
-    let jobs = testing::unlisted(&context.supervisor);
+    let jobs = start_jobs(&context.supervisor);
     Arc::get_mut(&mut context.informers).unwrap().jobs = jobs;
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("batch", "v1", "Job"));
     let verbs = ["list", "watch", "delete"].map(str::to_owned).into();
