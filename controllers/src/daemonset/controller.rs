@@ -48,8 +48,8 @@ pub(super) struct Controller {
     context: Context,
     recorder: Recorder,
     pods: Pods,
-    /// Delays before pods are replaced, by set and node.
-    replacements: Replacements<(Key, String)>,
+    /// Delays before pods are replaced, by the uid and generation of the set, and by node.
+    replacements: Replacements<(Option<String>, Option<i64>, String)>,
     pub(super) queue: Queue<Key>,
     sets: Arc<Search<DaemonSet>>,
 }
@@ -217,7 +217,7 @@ impl Controller {
         let (mut delete, mut next) = (plan.delete, None);
         for pod in plan.ended {
             let node = super::fit::target(&pod).unwrap_or_default().to_owned();
-            match self.replacements.try_begin((key.clone(), node)) {
+            match self.replacements.try_begin((set.metadata.uid.clone(), set.metadata.generation, node)) {
                 Err(left) => next = Some(next.map_or(left, |next: Duration| next.min(left))),
                 Ok(()) => {
                     let (reason, message) = plan::ended_event(&pod);

@@ -256,6 +256,30 @@ async fn a_set_is_queued_for_the_time_when_the_pod_of_a_surge_becomes_available(
 }
 
 #[tokio::test]
+async fn a_change_of_the_set_resets_the_delay_before_a_failed_pod_is_replaced() {
+    let path = "/apis/apps/v1/namespaces/a/daemonsets/agent";
+    let server = Server::with([(path, json!(set(json!({"type": "OnDelete"}))))]);
+    let context = testing::context(&server.client());
+    context.informers.nodes.apply(Node::clone(&node("n1", "")));
+    let controller = Controller::new(&context);
+    for generation in [2, 3] {
+        let mut set = server.get(path).unwrap();
+        set["metadata"]["generation"] = json!(generation);
+        server.put(path, set);
+        context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+        let owner = json!({"kind": "DaemonSet", "name": "agent", "uid": "u", "controller": true});
+        let metadata = json!({"name": "p", "namespace": "a", "labels": {"app": "agent"}, "ownerReferences": [owner]});
+        let spec = json!({"nodeName": "n1", "containers": []});
+        let pod_path = "/api/v1/namespaces/a/pods/p";
+        server.put(pod_path, json!({"metadata": metadata, "spec": spec, "status": {"phase": "Failed"}}));
+        context.informers.pods.apply(testing::typed(server.get(pod_path).unwrap()));
+        controller.reconcile(api_client::Key::new("a", "agent")).await.unwrap();
+        assert_eq!(server.get(pod_path), None, "generation {generation}");
+        context.informers.pods.delete(&api_client::Key::new("a", "p"));
+    }
+}
+
+#[tokio::test]
 async fn a_duplicate_revision_is_deleted_and_its_pods_keep_running() {
     let (server, set) = (Server::default(), set(rolling(json!(3), json!(0))));
     let context = testing::context(&server.client());

@@ -75,8 +75,12 @@ impl Zones {
     }
 
     fn zone_of(&mut self, node: &Node) -> &mut Zone {
-        let labels = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
-        self.zones.entry(labels.map(|label| node.labels().get(label).cloned())).or_default()
+        // As in kube-controller-manager, the deprecated labels come first.
+        let value = |name: &str| {
+            let mut prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"].into_iter();
+            prefixes.find_map(|prefix| node.labels().get(&format!("{prefix}/{name}")).cloned())
+        };
+        self.zones.entry(["region", "zone"].map(value)).or_default()
     }
 }
 
@@ -97,6 +101,16 @@ mod tests {
     use serde_json::json;
 
     // proves: CT-17
+    #[test]
+    fn the_old_labels_name_a_zone_too() {
+        let mut zones = Zones::default();
+        for zone in ["a", "b"] {
+            let node = json!({"metadata": {"labels": {"failure-domain.beta.kubernetes.io/zone": zone}}});
+            zones.zone_of(&crate::testing::typed::<Node>(node));
+        }
+        assert_eq!(zones.zones.len(), 2);
+    }
+
     #[test]
     fn evictions_slow_down_or_stop_when_many_nodes_fail() {
         let node = |zone: &str, ready: &str| -> Arc<Node> {

@@ -40,7 +40,7 @@ pub fn start(context: &Context) {
     worker::start(&queue, 1, &context.supervisor, move |_| {
         let collector = Arc::clone(&collector);
         async move {
-            collector.collect().await?;
+            collector.collect().await;
             Ok::<_, Error>(Next::After(CHECK_PERIOD))
         }
     });
@@ -54,11 +54,11 @@ struct Collector {
 }
 
 impl Collector {
-    async fn collect(&self) -> Result<(), Error> {
+    async fn collect(&self) {
         let pods = self.informers.pods.index().list();
         let nodes = self.informers.nodes.index().list();
         let nodes: HashMap<_, _> = nodes.into_iter().map(|node| (name(&node.metadata).to_owned(), node)).collect();
-        let gone = self.gone(plan::missing_nodes(&pods, &nodes)).await?;
+        let gone = self.gone(plan::missing_nodes(&pods, &nodes)).await;
         for removal in plan::removals(&pods, &nodes, &gone) {
             // If one deletion fails, the others continue, and the next check tries it again.
             if let Err(error) = self.remove(&removal).await {
@@ -66,11 +66,10 @@ impl Collector {
                 tracing::warn!(namespace = meta.namespace, pod = meta.name, %error, "failed to delete a pod");
             }
         }
-        Ok(())
     }
 
     /// Returns the missing nodes that have been missing for long enough and do not exist on the server either.
-    async fn gone(&self, missing: HashSet<String>) -> Result<HashSet<String>, Error> {
+    async fn gone(&self, missing: HashSet<String>) -> HashSet<String> {
         let now = Instant::now();
         let due: Vec<String> = {
             let mut since = self.missing.lock();
@@ -82,11 +81,15 @@ impl Collector {
         let mut gone = HashSet::new();
         for node in due {
             // A Binding can set any text as the name, which would change the URL.
-            if !is_dns1123_subdomain(&node).is_empty() || nodes.get_metadata_opt(&node).await?.is_none() {
-                gone.insert(node);
+            let found =
+                if is_dns1123_subdomain(&node).is_empty() { nodes.get_metadata_opt(&node).await } else { Ok(None) };
+            match found {
+                Ok(Some(_)) => {}
+                Ok(None) => drop(gone.insert(node)),
+                Err(error) => tracing::warn!(node, %error, "failed to check if a node exists; keeping its pods"),
             }
         }
-        Ok(gone)
+        gone
     }
 
     async fn remove(&self, removal: &Removal) -> Result<(), Error> {
@@ -131,10 +134,31 @@ mod tests {
         let server = Server::default();
         let collector = Collector { client: server.client(), informers, missing: Mutex::default() };
         let names = HashSet::from(["?watch=1".to_owned(), "a/proxy/b".to_owned()]);
-        assert!(collector.gone(names.clone()).await.unwrap().is_empty());
+        assert!(collector.gone(names.clone()).await.is_empty());
         tokio::time::sleep(QUARANTINE).await;
-        assert_eq!(collector.gone(names.clone()).await.unwrap(), names);
+        assert_eq!(collector.gone(names.clone()).await, names);
         assert_eq!(server.requests(), [""; 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_cannot_be_read_does_not_keep_other_pods() {
+        let (server, informers) = (Server::default(), crate::testing::context(&Server::default().client()).informers);
+        for (name, node) in [("first", "unreadable"), ("second", "gone")] {
+            let path = format!("/api/v1/namespaces/a/pods/{name}");
+            let spec = json!({"nodeName": node, "containers": []});
+            server.put(&path, json!({"metadata": {"namespace": "a", "name": name}, "spec": spec}));
+            informers.pods.apply(crate::testing::typed(server.get(&path).unwrap()));
+        }
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |_, path| {
+            own.fail_requests(path.ends_with("/unreadable").then_some(500))
+        });
+        let collector = Collector { client, informers, missing: Mutex::default() };
+        collector.collect().await;
+        tokio::time::sleep(QUARANTINE).await;
+        collector.collect().await;
+        let paths: Vec<_> = server.objects().into_iter().map(|(path, _)| path).collect();
+        assert_eq!(paths, ["/api/v1/namespaces/a/pods/first"]);
     }
 
     #[tokio::test]

@@ -129,7 +129,7 @@ impl<K: Kind> Controller<K> {
         let mut failure = None;
         let mut outcome = Ok(());
         if is_current && !is_terminating(&set.metadata) {
-            match plan::plan(&set, &pods, || self.related(&set, &pods), now) {
+            match plan::plan(&set, &pods, || self.related(&set), now) {
                 Action::Nothing => {}
                 Action::Delay(delay) => {
                     // Not the remaining time, so that repetitions are counted in one event.
@@ -171,9 +171,9 @@ impl<K: Kind> Controller<K> {
         ownership::claim_all(owner, &owners, selector, candidates, &pods).await
     }
 
-    /// The pods of all sets that have the same owner as this set.
-    fn related(&self, set: &ReplicaSet, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
-        let Some(owner) = controller_of(&set.metadata) else { return pods.to_vec() };
+    /// The pods of all sets that have the same owner as this set. Without an owner there are none, as in kube-controller-manager.
+    fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
+        let Some(owner) = controller_of(&set.metadata) else { return Vec::new() };
         let (namespace, index) =
             (set.metadata.namespace.as_deref().unwrap_or_default(), self.context.informers.pods.index());
         let siblings = self.informer.index().owned_by(namespace, &owner.uid);

@@ -5,7 +5,7 @@ use crate::objects::{error_message, name, uid};
 use crate::ownership;
 use crate::replacements::Replacements;
 use api_client::events::Level;
-use api_client::{Informer, Recorder};
+use api_client::{Informer, Key, Recorder, Writes};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::PostParams;
@@ -41,6 +41,8 @@ impl From<kube::Error> for Failure {
 pub(super) struct Claims {
     client: Client,
     informer: Arc<Informer<PersistentVolumeClaim>>,
+    /// Changes of owners. With an outdated owner, a pod could be deleted while its claim would be deleted with it.
+    pub(super) writes: Writes<PersistentVolumeClaim>,
     recorder: Recorder,
     /// Delays before claims are created again, by uid of the set and name of the claim.
     replacements: Replacements<(String, String)>,
@@ -48,7 +50,13 @@ pub(super) struct Claims {
 
 impl Claims {
     pub(super) fn new(client: Client, informer: &Arc<Informer<PersistentVolumeClaim>>, recorder: Recorder) -> Self {
-        Self { client, informer: Arc::clone(informer), recorder, replacements: Replacements::new(REPLACE_AFTER_MAX) }
+        Self {
+            client,
+            informer: Arc::clone(informer),
+            writes: Writes::new(informer),
+            recorder,
+            replacements: Replacements::new(REPLACE_AFTER_MAX),
+        }
     }
 
     /// True if a claim of a new pod is about to be deleted together with an earlier pod of that name.
@@ -170,7 +178,7 @@ impl Claims {
                 Err(kube::Error::Api(status)) if status.code == 409 && !is_live => {
                     (claim, is_live) = (api.get(&own).await?, true);
                 }
-                outcome => return outcome.map(drop),
+                outcome => return outcome.map(|written| self.writes.record(&Key::of(set), &written)),
             }
         }
         Ok(())

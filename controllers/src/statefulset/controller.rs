@@ -127,7 +127,7 @@ impl Controller {
     }
 
     pub(super) async fn reconcile(&self, key: Key) -> Result<Next, Failure> {
-        if !(self.pod_writes.are_seen(&key) && self.set_writes.are_seen(&key)) {
+        if !(self.pod_writes.are_seen(&key) && self.set_writes.are_seen(&key) && self.claims.writes.are_seen(&key)) {
             return Ok(Next::After(STALE_RETRY));
         }
         let Some(set) = self.context.informers.stateful_sets.index().get(&key) else { return Ok(Next::Wait) };
@@ -355,8 +355,18 @@ impl Controller {
         if set.status.as_ref() == Some(&status) {
             return Ok(());
         }
+        let (own, params) = (name(&set.metadata), PostParams::default());
         let fresh = StatefulSet { status: Some(status), ..set.clone() };
-        match sets.replace_status(name(&set.metadata), &PostParams::default(), &fresh).await {
+        let mut outcome = sets.replace_status(own, &params, &fresh).await;
+        // The next reconciliation cannot compute `currentRevision` again if the template has changed.
+        if matches!(&outcome, Err(kube::Error::Api(status)) if status.code == 409)
+            && let Some(live) = sets.get_opt(own).await?
+            && live.metadata.uid == set.metadata.uid
+            && live.status == set.status
+        {
+            outcome = sets.replace_status(own, &params, &StatefulSet { status: fresh.status, ..live }).await;
+        }
+        match outcome {
             Ok(written) => self.set_writes.record(key, &written),
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(error.into()),

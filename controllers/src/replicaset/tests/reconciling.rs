@@ -100,6 +100,22 @@ async fn a_deleted_pod_is_not_replaced_by_another_deletion_before_the_watch_show
     assert_eq!(deletions(), 1, "the set has caught up and deletes the other one");
 }
 
+#[tokio::test]
+async fn a_set_without_an_owner_deletes_its_newest_pod_wherever_it_runs() {
+    let server = Server::with([(SET, set("s", 2))]);
+    let context = testing::context(&server.client());
+    context.informers.replica_sets.apply(serde_json::from_value(set("s", 2)).unwrap());
+    for (name, node, year) in [("old", "a", 2010), ("older", "a", 2000), ("new", "b", 2026)] {
+        let mut pod = pod(name, Some("s"), 1);
+        pod["spec"]["nodeName"] = json!(node);
+        pod["metadata"]["creationTimestamp"] = json!(format!("{year}-01-01T00:00:00Z"));
+        server.put(&format!("{PODS}/{name}"), pod.clone());
+        show(&context.informers.pods, pod);
+    }
+    Controller::<ReplicaSet>::new(&context).reconcile(key()).await.unwrap();
+    assert_eq!(server.get(&format!("{PODS}/new")), None);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_deleted_set_adopts_no_pods() {
     for live in [Some(set("successor", 1)), None] {

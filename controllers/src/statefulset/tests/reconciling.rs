@@ -318,3 +318,36 @@ async fn a_pod_that_the_selector_excludes_is_not_created() {
     assert_eq!(cluster.server.get(&format!("{PODS}/db-0")), None);
     assert!(outcome.unwrap_err().0.contains("selector"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_set_waits_until_the_informer_shows_the_new_owner_of_a_claim() {
+    let policy = json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
+    let spec = json!({"podManagementPolicy": "Parallel", "persistentVolumeClaimRetentionPolicy": policy});
+    let cluster = Cluster::new(&set(spec));
+    cluster.reconcile().await;
+    ["db-0", "db-1", "db-2"].into_iter().for_each(|pod| cluster.run(pod));
+    cluster.change(SET, |set| set["spec"]["replicas"] = json!(2));
+    let (claim, informers) = (format!("{CLAIMS}/data-db-2"), &cluster.context.informers);
+    cluster.controller.reconcile(Key::new("a", "db")).await.unwrap();
+    assert_eq!(cluster.server.get(&claim).unwrap()["metadata"]["ownerReferences"][0]["name"], "db-2");
+
+    // The informers show all changes except that of the claim. Nothing may be decided from its old owners.
+    informers.pods.delete(&Key::new("a", "db-2"));
+    let mut set = cluster.server.get(SET).unwrap();
+    set["spec"]["replicas"] = json!(3);
+    cluster.server.put(SET, set);
+    informers.stateful_sets.apply(typed(cluster.server.get(SET).unwrap()));
+    assert_eq!(cluster.reconcile().await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_revision_is_recorded_although_the_set_has_changed_meanwhile() {
+    let cluster = Cluster::new(&set(json!({"replicas": 1})));
+    let mut set = cluster.server.get(SET).unwrap();
+    set["spec"]["template"]["metadata"]["labels"]["version"] = json!("2");
+    cluster.server.put(SET, set);
+    cluster.reconcile().await;
+    cluster.reconcile().await;
+    assert!(cluster.status("currentRevision").is_string());
+    assert_ne!(cluster.status("currentRevision"), cluster.status("updateRevision"));
+}
