@@ -51,8 +51,10 @@ pub fn apply(
     let live = live.unwrap_or(&none);
     let mut object = live.clone();
     let list = object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove(LIST));
-    let mut managers = Managers::read(kind, list).unwrap_or_default();
-    if managers.0.is_empty() && !is_new {
+    let tracked = Managers::tracked(kind, list);
+    let is_untracked = tracked.is_none() && !is_new;
+    let mut managers = tracked.unwrap_or_default();
+    if is_untracked {
         let mut fields = kind.compare(Old::Empty, live).changed;
         if author.subresource == "scale" {
             // kube-apiserver sees only the Scale here.

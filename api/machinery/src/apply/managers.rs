@@ -207,6 +207,13 @@ impl Managers {
         managers.ok().map(Self)
     }
 
+    /// Reads the list of a stored object. `None` if the object does not track owners, because the list is missing or invalid. A
+    /// list whose entries are all dropped still counts.
+    pub(super) fn tracked(kind: &Kind<'_>, list: Option<Value>) -> Option<Self> {
+        let list = list.filter(|list| list.as_array().is_some_and(|entries| !entries.is_empty()))?;
+        Self::read(kind, Some(list))
+    }
+
     /// Keeps only the last entry of each manager, as kube-apiserver does. A client can send several by renaming one.
     pub(super) fn without_duplicates(self) -> Self {
         let mut seen = HashSet::new();

@@ -37,8 +37,7 @@ impl Kind<'_> {
         super::compare::all_fields(self.schema, self.root(), object).with_named_parents()
     }
 
-    /// Removes the fields of a set. Lists and maps that become empty turn into null, which decoding removes. In a custom object
-    /// they stay empty, because a null would be invalid.
+    /// Removes the fields of a set. Lists, maps and structs that become empty stay, as in Kubernetes 1.36.
     fn remove(&self, object: &mut Value, fields: &FieldSet) {
         remove(self.schema, self.root(), object, fields);
     }
@@ -54,7 +53,7 @@ fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
         }
         None => true,
     };
-    match (of, &mut *value) {
+    match (of, value) {
         (Type::Struct(definition), Value::Object(fields)) => {
             fields.retain(|name, value| fields::step_to(definition, name).is_none_or(|step| keep(step, value)));
         }
@@ -68,13 +67,5 @@ fn remove(schema: &Schema, of: Type<'_>, value: &mut Value, set: &FieldSet) {
             });
         }
         _ => {}
-    }
-    let is_empty = match value {
-        Value::Object(fields) => fields.is_empty(),
-        Value::Array(items) => items.is_empty(),
-        _ => false,
-    };
-    if is_empty && schema.structure().is_none() {
-        *value = Value::Null;
     }
 }

@@ -16,19 +16,20 @@ pub fn record(kind: &Kind<'_>, old: Option<&Value>, new: &mut Value, author: &Au
     let sent = meta::metadata_mut(new).remove(LIST);
     let stored = old.and_then(meta::metadata).and_then(|metadata| metadata.get(LIST));
     let is_stored = sent.as_ref() == stored;
-    let mut managers = if is_stored {
-        Managers::read(kind, sent).unwrap_or_default()
+    let tracked = if is_stored {
+        Managers::tracked(kind, sent)
     } else if author.subresource.is_empty() && is_reset(sent.as_ref()) {
-        Managers::default()
+        None
     } else {
         let sent = sent.filter(|_| author.subresource.is_empty());
         let sent =
             Managers::read(kind, sent).filter(|managers| !managers.0.is_empty()).map(Managers::without_duplicates);
-        sent.or_else(|| Managers::read(kind, stored.cloned())).unwrap_or_default()
+        sent.or_else(|| Managers::tracked(kind, stored.cloned()))
     };
-    if managers.0.is_empty() && old.is_some() {
+    if tracked.is_none() && old.is_some() {
         return;
     }
+    let mut managers = tracked.unwrap_or_default();
     let difference = kind.compare(old.map_or(Old::Empty, Old::Value), new);
     for manager in &mut managers.0 {
         manager.lose(kind, &difference.changed);

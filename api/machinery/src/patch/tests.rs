@@ -286,6 +286,15 @@ fn strategic_patches_treat_primitive_lists_with_merge_as_sets() {
     );
 }
 
+#[test]
+fn an_item_that_replaces_another_one_comes_after_those_of_other_clients() {
+    let original = pod(json!({"initContainers": [{"name": "injected"}, {"name": "old"}]}));
+    let patch = pod(json!({"$setElementOrder/initContainers": [{"name": "new"}],
+        "initContainers": [{"name": "new"}, {"name": "old", "$patch": "delete"}]}));
+    let merged = strategic(original, patch).unwrap();
+    assert_eq!(merged["spec"]["initContainers"], json!([{"name": "injected"}, {"name": "new"}]));
+}
+
 // proves: AM-07
 #[test]
 fn strategic_patches_order_and_retain() {

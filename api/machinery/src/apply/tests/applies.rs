@@ -60,6 +60,18 @@ fn fields_without_owners_belong_to_the_manager_before_first_apply() {
     assert_eq!(object.owners(), ["two Apply 02: .data.a", "before-first-apply Update 02: .data .data.b"]);
 }
 
+#[test]
+fn an_object_whose_owners_all_have_a_removed_version_still_tracks_owners() {
+    let mut imported = map(&json!({"a": "1", "b": "2"}));
+    imported["metadata"]["managedFields"] = json!([{"manager": "old", "operation": "Update", "apiVersion": "v1beta1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:a": {}, "f:b": {}}}}]);
+    let object = || Object { live: Some(imported.clone()), ..Object::config_map() };
+    assert_eq!(object().apply("new", map(&json!({"a": "2"}))).owners(), ["new Apply 01: .data.a"]);
+    let mut changed = imported.clone();
+    changed["data"]["a"] = json!("2");
+    assert_eq!(object().write("new", changed).owners(), ["new Update 01: .data.a"]);
+}
+
 // proves: AM-08
 #[test]
 fn kubectl_takes_over_the_fields_of_client_side_apply() {

@@ -38,6 +38,16 @@ fn an_item_keeps_the_fields_of_other_managers() {
     assert_eq!(object.live()["spec"]["containers"], json!([{"name": "a", "tty": true}]));
 }
 
+#[test]
+fn a_struct_that_is_applied_without_its_fields_stays_empty() {
+    let config = |context: Value| pod(&json!({"containers": [{"name": "a", "securityContext": context}]}));
+    let mut object = Object::pod();
+    object.apply("one", config(json!({"runAsUser": 1000})));
+    let emptied = object.apply("one", config(json!({}))).live().clone();
+    assert_eq!(emptied["spec"]["containers"], json!([{"name": "a", "securityContext": {}}]));
+    assert_eq!(*object.apply("one", config(json!({}))).live(), emptied);
+}
+
 // proves: AM-08
 #[test]
 fn an_omitted_key_has_its_default() {

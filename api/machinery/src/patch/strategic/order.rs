@@ -17,9 +17,10 @@ pub(super) struct Places<'a> {
 }
 
 impl<'a> Places<'a> {
-    pub(super) fn new(items: &[Value], key: Option<&'a str>) -> Self {
-        let mut places = Places { key, places: HashMap::with_capacity(items.len()) };
-        items.iter().enumerate().for_each(|(place, item)| places.add(place, item));
+    pub(super) fn new<'v>(items: impl IntoIterator<Item = &'v Value>, key: Option<&'a str>) -> Self {
+        let items = items.into_iter();
+        let mut places = Places { key, places: HashMap::with_capacity(items.size_hint().0) };
+        items.enumerate().for_each(|(place, item)| places.add(place, item));
         places
     }
 

@@ -47,7 +47,8 @@ pub(super) fn apply<'s>(
         let field = known.field(name);
         let key = field.and_then(|field| field.patch_key.as_deref());
         check(change.as_deref().unwrap_or_default(), &order, key)?;
-        let server_order = Places::new(before.as_deref().unwrap_or_default(), key);
+        let server_order =
+            server_order(before.as_deref().unwrap_or_default(), change.as_deref().unwrap_or_default(), key);
         let merged = match (before, change) {
             (None, None) => continue,
             (Some(before), None) => before,
@@ -58,6 +59,17 @@ pub(super) fn apply<'s>(
         original.insert(name.to_string(), Value::Array(ordered));
     }
     Ok(())
+}
+
+/// The order of the object's items. As in kube-apiserver, one new item for each deleted one counts as an item at the end of the
+/// object's list. A renamed variable or init container therefore stays behind those that other clients have added.
+fn server_order<'k>(before: &[Value], change: &[Value], key: Option<&'k str>) -> Places<'k> {
+    let is_deletion = |item: &&Value| item.get(super::DIRECTIVE).is_some_and(|directive| directive == "delete");
+    let deleted = Places::new(change.iter().filter(is_deletion), key);
+    let kept = before.iter().filter(|item| deleted.of(item).is_none());
+    let existing = Places::new(kept.clone(), key);
+    let added = change.iter().filter(|item| item.get(super::DIRECTIVE).is_none() && existing.of(item).is_none());
+    Places::new(kept.chain(added).take(before.len()), key)
 }
 
 fn check(patch: &[Value], order: &[Value], key: Option<&str>) -> Result<(), StrategicError> {
