@@ -11,6 +11,7 @@
 //! or query the store. It can become unfilled again at any moment, so a successful [`Cache::is_ready`] guarantees nothing
 //! for the next call.
 
+mod age;
 pub(crate) mod change;
 mod dropped;
 pub(crate) mod feed;
@@ -73,6 +74,7 @@ struct Inner {
     revision: i64,
     /// Revision of the last change. The objects are the same at all revisions from this one to `revision`.
     last_change: i64,
+    age: age::Age,
     objects: Objects,
     /// Size of `objects` in the total of all caches. A suspended cache keeps its share, because its objects will return.
     share: Share,
@@ -85,7 +87,6 @@ struct Inner {
 pub(crate) struct Snapshot {
     pub(crate) objects: OrdMap<bytes::Bytes, Arc<Stored>>,
     pub(crate) revision: i64,
-    pub(crate) last_change: i64,
 }
 
 /// Result of looking up one object.
@@ -125,6 +126,7 @@ impl Cache {
             epoch: 0,
             revision: 0,
             last_change: 0,
+            age: age::Age::new(),
             objects: Objects::new(fields),
             share,
             window: Window::new(0, fields),
@@ -242,6 +244,13 @@ impl Cache {
         self.inner.lock().snapshot(topic)
     }
 
+    /// As [`Self::snapshot`], at this revision. `None` also if an object has changed since, or if the store may have compacted it.
+    pub(crate) fn snapshot_at(&self, topic: &TopicKey, revision: i64) -> Option<Snapshot> {
+        let inner = self.inner.lock();
+        let is_shown = (inner.last_change.max(inner.age.old_revision)..=inner.revision).contains(&revision);
+        inner.snapshot(topic).filter(|_| is_shown).map(|snapshot| Snapshot { revision, ..snapshot })
+    }
+
     /// The objects with one value of the indexed field at position `index`. `None` while the cache is being filled.
     pub(crate) fn members(&self, index: usize, value: &str) -> Option<(MembersVersion, Members)> {
         let inner = self.inner.lock();
@@ -253,7 +262,7 @@ impl Cache {
     /// is released if the client is too slow. `None` while the cache is being filled.
     pub(crate) fn snapshot_and_subscribe(&self, topic: &TopicKey) -> Option<(Arc<HeldSnapshot>, i64, Subscription)> {
         let mut inner = self.inner.lock();
-        let Snapshot { objects, revision, .. } = inner.snapshot(topic)?;
+        let Snapshot { objects, revision } = inner.snapshot(topic)?;
         let cursor = inner.window.subscribe(topic, revision).expect("the window reaches its own end");
         Some((inner.snapshots.hold(objects), revision, Subscription { epoch: inner.epoch, cursor }))
     }
@@ -397,6 +406,8 @@ impl Cache {
         let now = Instant::now();
         let released = {
             let mut inner = self.inner.lock();
+            let revision = inner.revision;
+            inner.age.tick(revision, now);
             inner.window.trim(now, self.is_store_remote);
             self.metrics.window_changes.set(inner.window.len() as i64);
             self.metrics.watchers.set(inner.window.watchers() as i64);
@@ -464,7 +475,7 @@ impl Inner {
             TopicKey::Field(index, value) => self.objects.with_field(*index, value),
             _ => self.objects.all().clone(),
         };
-        Some(Snapshot { objects, revision: self.revision, last_change: self.last_change })
+        Some(Snapshot { objects, revision: self.revision })
     }
 
     fn apply(&mut self, event: Decoded, now: Instant, wakers: &mut Vec<Waker>) {

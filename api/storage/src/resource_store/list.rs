@@ -140,12 +140,7 @@ impl ResourceStore {
                 }
                 cache.metrics.consistent_reads.inc();
             }
-            ListRevision::Exact(revision) => {
-                // The cached state is valid for all revisions since the last change.
-                let snapshot = cache.snapshot(&query.scope.topic);
-                let shows = |snapshot: &Snapshot| snapshot.last_change <= revision && revision <= snapshot.revision;
-                return Ok(snapshot.filter(shows).map(|snapshot| Snapshot { revision, ..snapshot }));
-            }
+            ListRevision::Exact(revision) => return Ok(cache.snapshot_at(&query.scope.topic, revision)),
         }
         Ok(cache.snapshot(&query.scope.topic))
     }

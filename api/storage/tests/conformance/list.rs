@@ -112,6 +112,20 @@ async fn the_error_for_an_expired_token_has_one_that_continues_inconsistently() 
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_token_expires_although_no_object_of_its_kind_has_changed() {
+    let fixture = Fixture::cached();
+    fixture.create("a").await;
+    fixture.create("b").await;
+    let first = fixture.list(page(1, None)).await.unwrap();
+    let others = fixture.storage.resource(api_storage::Resource::new("", "v1", "others", "Pod", true));
+    let now = Fixture { pods: others, ..fixture.restarted() }.create("c").await.resource_version();
+    fixture.compact(now).await;
+    tokio::time::sleep(std::time::Duration::from_secs(180)).await;
+    let error = fixture.list(page(1, first.token)).await.unwrap_err();
+    assert!(matches!(error, StorageError::ContinueExpired { .. }), "{error:?}");
+}
+
 // proves: AM-14
 #[tokio::test]
 async fn forged_tokens_and_tokens_of_other_lists_are_rejected() {
