@@ -48,7 +48,7 @@ pub struct Subject {
     pub name: String,
     pub uid: Option<String>,
     pub groups: Vec<String>,
-    /// Names the certificate by its hash, so that an authorization webhook can deny a leaked one.
+    /// Names the certificate by its hash, as the API server does.
     pub credential_id: String,
 }
 

@@ -110,10 +110,14 @@ impl Issuer {
     }
 
     fn user(&self, claims: &Value) -> Result<UserInfo, String> {
+        let (name, prefix) = self.username.one(claims)?;
+        if name.is_empty() {
+            return Err("oidc: the username must be a string that is not empty".to_owned());
+        }
         let mut user =
-            UserInfo { name: self.username.one(claims)?, groups: self.groups.all(claims)?, ..UserInfo::default() };
+            UserInfo { name: format!("{prefix}{name}"), groups: self.groups.all(claims)?, ..UserInfo::default() };
         if !matches!(self.uid, Mapping::None) {
-            user.uid = self.uid.one(claims)?;
+            user.uid = self.uid.one(claims)?.0;
         }
         for (key, mapping) in &self.extra {
             user.extra.insert(key.clone(), mapping.all(claims)?);
@@ -144,10 +148,11 @@ impl Mapping {
         }
     }
 
-    fn one(&self, claims: &Value) -> Result<String, String> {
+    /// As [`Self::read`], for a value that must be a string.
+    fn one(&self, claims: &Value) -> Result<(String, &str), String> {
         match self.read(claims)? {
-            (Value::String(text), prefix) if !text.is_empty() => Ok(format!("{prefix}{text}")),
-            _ => Err("oidc: username and uid must be strings that are not empty".to_owned()),
+            (Value::String(text), prefix) => Ok((text, prefix)),
+            _ => Err("oidc: username and uid must be strings".to_owned()),
         }
     }
 
@@ -195,6 +200,16 @@ mod tests {
             let user = issuer.check_claims(&claims, 0.0).and_then(|()| issuer.user(&claims));
             assert_eq!(user.is_ok(), is_valid, "{claims}");
         }
+    }
+
+    #[test]
+    fn the_uid_may_be_empty_but_not_the_name() {
+        let config = json!({"issuer": {"url": "https://a", "audiences": ["cluster"]},
+            "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}, "uid": {"expression": "claims.?oid.orValue('')"}}});
+        let issuer = Issuer::new(serde_json::from_value(config).unwrap()).unwrap();
+        assert_eq!(issuer.user(&json!({"sub": "jane"})).map(|user| user.uid), Ok(String::new()));
+        assert!(issuer.user(&json!({"sub": ""})).is_err());
+        assert!(issuer.user(&json!({"sub": "jane", "oid": 1})).is_err());
     }
 
     #[test]
