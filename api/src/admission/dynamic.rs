@@ -153,9 +153,7 @@ impl Request<'_> {
     }
 
     async fn round(&self, object: &mut Value, rounds: &mut Rounds) -> Result<(), Status> {
-        for policy in &self.config.mutating_policies {
-            mutating_policy::run(self, policy, object, rounds).await?;
-        }
+        mutating_policy::run_all(self, &self.config.mutating_policies, object, rounds).await?;
         for (index, hook) in self.config.mutating_webhooks.iter().enumerate() {
             if rounds.is_due(&hook.id)
                 && let Some(kind) = hook.select(self, object).await?

@@ -25,6 +25,7 @@ mod patches;
 mod permissions;
 mod plugins;
 mod policies;
+mod policy_inputs;
 mod policy_parameters;
 mod protobuf;
 mod proxied_pages;

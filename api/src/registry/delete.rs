@@ -16,6 +16,7 @@ use api_machinery::status::{Details, SUCCESS, Status};
 use api_storage::{Change, Outcome, Preconditions, StorageError, Stored};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The outcome of a deletion.
@@ -125,7 +126,15 @@ async fn consider(
 ) -> Result<Decision, Status> {
     admission::touch(kind, cx, Operation::Delete, &object)?;
     check_preconditions(kind, stored.name(), stored.uid(), stored.resource_version(), options)?;
-    admission::dynamic::delete(registry, kind, cx, &object, options).await?;
+    // As in kube-apiserver, webhooks and policies see the period that a single deletion will have.
+    let mut shown = Cow::Borrowed(options);
+    if !stored.is_deleting()
+        && !options.is_of_collection
+        && let Grace::Seconds(seconds) = kind.strategy.grace(&object, options.grace_period_seconds)
+    {
+        shown.to_mut().grace_period_seconds = Some(seconds);
+    }
+    admission::dynamic::delete(registry, kind, cx, &object, &shown).await?;
     Ok(decide(kind, cx, options, object))
 }
 

@@ -92,7 +92,8 @@ impl Registry {
         options: &DeleteOptions,
     ) -> Result<(), Status> {
         let here = Cx { namespace: item.namespace().unwrap_or_default(), ..*cx };
-        match self.delete(kind, &here, item.name(), options).await {
+        let options = DeleteOptions { is_of_collection: true, ..options.clone() };
+        match self.delete(kind, &here, item.name(), &options).await {
             Err(status) if status.reason != reason::NOT_FOUND => Err(status),
             _ => Ok(()),
         }

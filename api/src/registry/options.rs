@@ -84,6 +84,8 @@ pub struct DeleteOptions {
     pub propagation: Option<Propagation>,
     /// Carry out everything except the write to the store.
     pub dry_run: bool,
+    /// True if the object is an item of a deletecollection.
+    pub is_of_collection: bool,
 }
 
 impl DeleteOptions {

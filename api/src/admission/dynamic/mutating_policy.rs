@@ -11,20 +11,36 @@ use api_machinery::status::Status;
 use api_machinery::{apply, cel};
 use serde_json::Value;
 
-pub(super) async fn run(
+/// Runs the policies of one round. As in kube-apiserver, all are selected by the name and the labels from before the first mutation.
+pub(super) async fn run_all(
+    request: &Request<'_>,
+    policies: &[Bound],
+    object: &mut Value,
+    rounds: &mut Rounds,
+) -> Result<(), Status> {
+    if object.is_null() || policies.is_empty() {
+        return Ok(());
+    }
+    let metadata = &object["metadata"];
+    let original = serde_json::json!({"metadata": {"name": metadata["name"], "labels": metadata["labels"]}});
+    for bound in policies {
+        run(request, bound, &original, object, rounds).await?;
+    }
+    Ok(())
+}
+
+async fn run(
     request: &Request<'_>,
     bound: &Bound,
+    original: &Value,
     object: &mut Value,
     rounds: &mut Rounds,
 ) -> Result<(), Status> {
     let policy = &*bound.policy;
-    if object.is_null() {
-        return Ok(());
-    }
-    let selected = policy.select(request, object).await;
+    let selected = policy.select(request, original).await;
     let Some((kind, param_kind)) = tolerate(request, object, policy, None, selected)? else { return Ok(()) };
     for binding in &bound.bindings {
-        let params = binding.select(request, object, param_kind).await;
+        let params = binding.select(request, original, param_kind).await;
         for param in tolerate(request, object, policy, Some(binding), params)? {
             let id = format!("{}/{}/{}", policy.name, binding.name, param.name());
             if !rounds.is_due(&id) {
