@@ -22,7 +22,7 @@ pub(super) struct CustomEvents {
     /// `None` if the client needs only metadata, which no conversion should hold up.
     conversion: Option<Arc<Conversion>>,
     running: Option<BoxFuture<'static, Result<Items, Status>>>,
-    /// Ends the watch when the definition has changed. The client resumes it with the new one.
+    /// Ends the watch when the definition has changed.
     retired: Pin<Box<WaitForCancellationFutureOwned>>,
     has_failed: bool,
 }
@@ -73,12 +73,14 @@ impl CustomEvents {
             Some(running) => running,
             idle => match (memory.poll_batch(watch, cx, items), &self.conversion) {
                 (Poll::Pending, _) if watch.is_initializing() || watch.waits_for_turn() => return Poll::Pending,
-                (Poll::Pending, _) => return self.retired.poll_unpin(cx).map(|()| false),
+                (Poll::Pending, _) => {
+                    ready!(self.retired.poll_unpin(cx));
+                    return Poll::Ready(self.expire(memory, items));
+                }
                 (Poll::Ready(true), Some(conversion))
                     if !watch.has_returned_initial_events() && conversion.is_outdated() =>
                 {
-                    items.clear();
-                    return Poll::Ready(false);
+                    return Poll::Ready(self.expire(memory, items));
                 }
                 (Poll::Ready(true), Some(conversion)) => {
                     memory.count_small(items);
@@ -97,10 +99,21 @@ impl CustomEvents {
         }
         Poll::Ready(true)
     }
+
+    /// Replaces `items` by the error 410 if the client has content of an old schema. It must list the objects again, because new
+    /// defaults or pruning change them without events. Returns false if the watch ends without an error.
+    fn expire(&mut self, memory: &WatchMemory, items: &mut Items) -> bool {
+        self.has_failed = self.conversion.as_ref().is_some_and(|conversion| conversion.is_outdated());
+        if self.has_failed {
+            *items = vec![WatchItem::failure(Status::resource_expired("the CustomResourceDefinition has changed"))];
+            memory.set_events(items);
+        }
+        self.has_failed
+    }
 }
 
 impl Conversion {
-    /// True if new events need another schema. The client gets them when it resumes the watch.
+    /// True if new events need another schema.
     fn is_outdated(&self) -> bool {
         self.kind.custom().is_some_and(|custom| custom.is_replaced())
     }

@@ -182,7 +182,7 @@ async fn a_new_schema_applies_to_stored_objects_and_ends_only_their_watches() {
     let fields = json!({"color": {"type": "string"}, "size": {"type": "integer", "default": 7}});
     server.redefine("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties", fields).await.expect(200);
     assert_eq!(server.get(HAT).await.expect(200)["spec"], json!({"color": "red", "size": 7}));
-    assert_eq!(events.next().await, None);
+    events.expect_expiry().await;
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn a_new_schema_ends_a_watch_only_after_its_initial_events() {
     for name in &names {
         events.expect("ADDED", name).await;
     }
-    assert_eq!(events.next().await, None);
+    events.expect_expiry().await;
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn a_slow_watch_does_not_prune_new_objects_by_the_old_schema() {
         server.post(HATS, &hat("a", json!({"brim": "wide"}))).await.expect(201);
         // Waits until the cache has the object.
         server.get(HATS).await.expect(200);
-        assert_eq!(events.next().await, None, "{path}");
+        events.expect_expiry().await;
         assert_eq!(Events::open(&server, &resumed, "*/*").await.expect("ADDED", "a").await["spec"]["brim"], "wide");
     }
 }

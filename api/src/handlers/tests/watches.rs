@@ -45,6 +45,13 @@ impl Events {
         assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!(kind), &json!(name)), "{event}");
         event["object"].clone()
     }
+
+    /// Expects the error after which an informer lists the objects again, and the end of the watch.
+    pub(super) async fn expect_expiry(&mut self) {
+        let event = self.next().await.expect("an event");
+        assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)), "{event}");
+        assert_eq!(self.next().await, None);
+    }
 }
 
 #[tokio::test]
