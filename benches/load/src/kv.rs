@@ -70,6 +70,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     for round in 1..=arguments.rounds {
         for kind in &kinds {
             let (_folder, mut members) = arguments.stores.start(kind, arguments.members).await?;
+            // The first clients use the first member. Its role must not differ between the runs that are compared.
+            let leader = member::until_one_leads(&mut members).await?;
+            members.rotate_left(leader);
             for clients in &arguments.clients {
                 for operation in Operation::ALL {
                     let outcome = run::phase(&members, arguments, operation, *clients).await?;
