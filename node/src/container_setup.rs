@@ -148,7 +148,7 @@ impl ContainerSetup {
         let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
         let from_files = env_files::read(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
         let fetched = async {
-            let sources = self.fetcher.fetch(namespace, &environment::references(container)).await?;
+            let sources = self.fetcher.fetch_for_variables(namespace, &environment::references(container)).await?;
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))
         };
         let (sources, services) = match tokio::time::timeout(API_MAX, fetched).await {
@@ -294,7 +294,7 @@ impl ContainerSetup {
         let folder = volumes::pod_folder(&self.settings.root, uid(pod));
         let mut wanted = Vec::new();
         if !mounts.iter().any(|mount| mount.container_path == HOSTS_PATH) {
-            let host = fs::read_to_string(HOSTS_PATH).unwrap_or_default();
+            let host = read_resolver_file(HOSTS_PATH).unwrap_or_default();
             let hostname = config::sandbox(pod, 0, String::new()).hostname;
             let hosts = network::hosts(pod, &hostname, &addresses.pod_ips, &self.settings, &host);
             wanted.push((HOSTS_PATH.to_owned(), folder.join(HOSTS_FILE), hosts, 0o644));

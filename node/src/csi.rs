@@ -103,21 +103,29 @@ impl Csi {
         let mut records: Vec<Record> =
             blocking(move || Record::of_pod(&root, &uid).into_iter().collect()).await.map_err(shown)?;
         records.sort_by_cached_key(Record::unique_name);
+        let mut outcome = Ok(());
         for (index, record) in records.iter().enumerate() {
+            let failed =
+                |error: String| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", record.name);
+            let _lock = self.lock(record).await;
+            if !record.is_unpublished(&self.root) {
+                self.undo("NodeUnpublishVolume", record, &record.target()).await.map_err(failed)?;
+            }
+            // Only an administrator can resolve this error, so the other volumes do not wait for it.
+            if let Err(error) = record.remove_target(&self.root) {
+                outcome = outcome.and(Err(failed(shown(error))));
+                continue;
+            }
             let is_last = records.get(index + 1).is_none_or(|next| next.unique_name() != record.unique_name());
-            let released = self.release(record, is_last).await;
-            released
-                .map_err(|error| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", record.name))?;
+            self.release(record, is_last).await.map_err(failed)?;
         }
-        Ok(())
+        outcome
     }
 
-    /// `is_last` is false if the pod has further records of the same volume.
+    /// Removes the record of an unpublished volume, whose lock the caller holds. `is_last` is false if the pod has further records of
+    /// the same volume.
     async fn release(&self, record: &Record, is_last: bool) -> Result<(), String> {
-        let (_lock, name) = (self.lock(record).await, record.unique_name());
-        if !record.is_unpublished(&self.root) {
-            self.undo("NodeUnpublishVolume", record, &record.target()).await?;
-        }
+        let name = record.unique_name();
         let is_staged = record.may_be_staged(&self.root);
         let is_reported = self.in_use.borrow().contains(&name);
         // A pod can have thousands of inline volumes, or name one claim as often. Neither causes a scan for each record.

@@ -16,6 +16,7 @@ pub mod payload;
 pub mod sub_path;
 pub mod tokens;
 mod turns;
+pub(crate) mod users;
 
 use crate::slots::Slots;
 use crate::tasks::blocking;

@@ -9,7 +9,7 @@ const API_SERVICE: (&str, &str) = ("default", "kubernetes");
 /// The variables for the API server's service and, with `links`, for all services of the namespace.
 pub fn variables(services: &[Service], namespace: &str, links: bool) -> BTreeMap<String, String> {
     let mut seen: BTreeMap<&str, &Service> = BTreeMap::new();
-    for service in services {
+    for service in services.iter().filter(|service| address(service).is_some()) {
         let own = service.metadata.namespace.as_deref().unwrap_or_default();
         let name = service.metadata.name.as_deref().unwrap_or_default();
         let is_api = (own, name) == API_SERVICE;
@@ -26,9 +26,12 @@ pub fn variables(services: &[Service], namespace: &str, links: bool) -> BTreeMap
     variables
 }
 
+fn address(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None")
+}
+
 fn add(variables: &mut BTreeMap<String, String>, name: &str, service: &Service) {
-    let Some(spec) = &service.spec else { return };
-    let Some(ip) = spec.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None") else { return };
+    let (Some(spec), Some(ip)) = (&service.spec, address(service)) else { return };
     let Some(first) = spec.ports.iter().flatten().next() else { return };
     let upper = |text: &str| text.to_uppercase().replace('-', "_");
     let prefix = upper(name);
@@ -63,7 +66,8 @@ mod tests {
             {"metadata": {"name": "kubernetes", "namespace": "default"},
              "spec": {"clusterIP": "10.0.0.1", "ports": [{"port": 443, "name": "https", "protocol": "TCP"}]}},
             {"metadata": {"name": "my-db", "namespace": "a"}, "spec": {"clusterIP": "10.0.0.2", "ports": [{"port": 5}]}},
-            {"metadata": {"name": "headless", "namespace": "a"}, "spec": {"clusterIP": "None", "ports": [{"port": 5}]}}
+            {"metadata": {"name": "headless", "namespace": "a"}, "spec": {"clusterIP": "None", "ports": [{"port": 5}]}},
+            {"metadata": {"name": "kubernetes", "namespace": "a"}, "spec": {"type": "ExternalName"}}
         ]))
         .unwrap();
         let all = variables(&services, "a", true);

@@ -119,23 +119,38 @@ impl Fetcher {
         }
     }
 
-    /// Fetches the `wanted` objects of a namespace.
+    /// Fetches the `wanted` objects of a namespace for environment variables, which ignore the `binaryData` of ConfigMaps.
     ///
     /// # Errors
     /// A request to the API server failed, the objects are too long, or too many other pods have long ones.
-    pub async fn fetch(&self, namespace: &str, wanted: &BTreeSet<(Kind, String)>) -> Result<Sources, FetchError> {
-        let mut sources = self.fetch_readable(namespace, wanted).await?;
+    pub async fn fetch_for_variables(
+        &self,
+        namespace: &str,
+        wanted: &BTreeSet<(Kind, String)>,
+    ) -> Result<Sources, FetchError> {
+        let mut sources =
+            self.fetch_with(namespace, wanted, |object| ConfigMap { binary_data: None, ..object }).await?;
         match sources.failed.pop_first() {
             Some((_, error)) => Err(error.into()),
             None => Ok(sources),
         }
     }
 
-    /// As [`Self::fetch`], but the error of a request is returned only by [`Sources::data`] for its object.
-    pub(super) async fn fetch_readable(
+    /// Fetches the `wanted` objects for volumes. The error of a request is returned only by [`Sources::data`] for its object.
+    pub(super) async fn fetch_for_volumes(
         &self,
         namespace: &str,
         wanted: &BTreeSet<(Kind, String)>,
+    ) -> Result<Sources, FetchError> {
+        self.fetch_with(namespace, wanted, |object| object).await
+    }
+
+    /// `trim` removes the parts of a ConfigMap that are not needed.
+    async fn fetch_with(
+        &self,
+        namespace: &str,
+        wanted: &BTreeSet<(Kind, String)>,
+        trim: fn(ConfigMap) -> ConfigMap,
     ) -> Result<Sources, FetchError> {
         let config_maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
@@ -143,7 +158,7 @@ impl Fetcher {
         for (kind, name) in wanted {
             let fetched = match kind {
                 Kind::ConfigMap => {
-                    config_maps.get_opt(&escape(name)).await.map(|one| sources.insert_config_map(name, one))
+                    config_maps.get_opt(&escape(name)).await.map(|one| sources.insert_config_map(name, one.map(trim)))
                 }
                 Kind::Secret => secrets.get_opt(&escape(name)).await.map(|one| sources.insert_secret(name, one)),
             };
@@ -321,8 +336,8 @@ mod tests {
     #[tokio::test]
     async fn objects_that_are_too_long_together_are_not_all_fetched() {
         let fetcher = fetcher();
-        assert!(fetcher.fetch("a", &wanted(3)).await.is_ok());
-        let error = fetcher.fetch("a", &wanted(1000)).await.unwrap_err();
+        assert!(fetcher.fetch_for_variables("a", &wanted(3)).await.is_ok());
+        let error = fetcher.fetch_for_variables("a", &wanted(1000)).await.unwrap_err();
         assert_eq!(error.to_string(), "the ConfigMaps and secrets are longer than 67108864 bytes");
     }
 
@@ -330,9 +345,9 @@ mod tests {
     async fn the_errors_of_unreadable_objects_count_towards_the_limits() {
         let respond = |_: Request<kube::client::Body>| async { Err::<Response<Body>, _>("x".repeat(600_000)) };
         let fetcher = Fetcher::new(Client::new(tower::service_fn(respond), "default"));
-        assert!(!fetcher.fetch_readable("a", &wanted(1)).await.unwrap().has_slot());
-        assert!(fetcher.fetch_readable("a", &wanted(2)).await.unwrap().has_slot());
-        assert!(matches!(fetcher.fetch_readable("a", &wanted(200)).await, Err(FetchError::TooLong)));
+        assert!(!fetcher.fetch_for_volumes("a", &wanted(1)).await.unwrap().has_slot());
+        assert!(fetcher.fetch_for_volumes("a", &wanted(2)).await.unwrap().has_slot());
+        assert!(matches!(fetcher.fetch_for_volumes("a", &wanted(200)).await, Err(FetchError::TooLong)));
     }
 
     #[tokio::test]
@@ -365,13 +380,13 @@ mod tests {
         let fetcher = fetcher();
         let mut long = Vec::new();
         for namespace in 0..SLOTS {
-            long.push(fetcher.fetch(&namespace.to_string(), &wanted(3)).await.unwrap());
+            long.push(fetcher.fetch_for_variables(&namespace.to_string(), &wanted(3)).await.unwrap());
         }
-        let error = fetcher.fetch("a", &wanted(3)).await.unwrap_err();
+        let error = fetcher.fetch_for_variables("a", &wanted(3)).await.unwrap_err();
         assert_eq!(error.to_string(), "waiting for other pods with long ConfigMaps and secrets");
-        assert!(fetcher.fetch("a", &wanted(1)).await.is_ok(), "other pods do not wait");
+        assert!(fetcher.fetch_for_variables("a", &wanted(1)).await.is_ok(), "other pods do not wait");
         long.pop();
-        assert!(fetcher.fetch("a", &wanted(3)).await.is_ok());
+        assert!(fetcher.fetch_for_variables("a", &wanted(3)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
@@ -379,9 +394,9 @@ mod tests {
         let fetcher = fetcher();
         let mut long = Vec::new();
         for _ in 0..SLOTS {
-            long.push(fetcher.fetch("a", &wanted(2)).await);
+            long.push(fetcher.fetch_for_variables("a", &wanted(2)).await);
         }
-        assert!(long[0].is_ok() && fetcher.fetch("b", &wanted(2)).await.is_ok());
+        assert!(long[0].is_ok() && fetcher.fetch_for_variables("b", &wanted(2)).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
@@ -456,10 +471,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn binary_data_is_fetched_only_for_volumes() {
+        let object = json!({"metadata": {"name": "0"}, "data": {"text": "a"}, "binaryData": {"binary": "AA=="}});
+        let server = api_client::testing::Server::with([("/api/v1/namespaces/a/configmaps/0", object)]);
+        let fetcher = Fetcher::new(server.client());
+        let keys =
+            |sources: Sources| sources.found.into_values().flatten().flat_map(Data::into_keys).collect::<Vec<_>>();
+        assert_eq!(keys(fetcher.fetch_for_variables("a", &wanted(1)).await.unwrap()), ["text"]);
+        assert_eq!(keys(fetcher.fetch_for_volumes("a", &wanted(1)).await.unwrap()), ["binary", "text"]);
+    }
+
+    #[tokio::test]
     async fn a_name_cannot_change_the_request() {
         let server = api_client::testing::Server::default();
         let wanted = [(Kind::Secret, "?watch=1".to_owned())].into();
-        let fetched = Fetcher::new(server.client()).fetch("a", &wanted).await;
+        let fetched = Fetcher::new(server.client()).fetch_for_variables("a", &wanted).await;
         assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/secrets/%3Fwatch%3D1"]);
         assert!(fetched.is_ok());
     }

@@ -23,7 +23,7 @@ use crate::volumes::claims::{Bound, Found, Remote};
 use crate::volumes::mounts::is_mounted;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
-use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, volume_folder};
+use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, users, volume_folder};
 use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{EphemeralContainer, Pod, Volume};
@@ -32,6 +32,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 pub(super) use container_mounts::{absolute, mounts};
 pub(super) use devices::devices;
@@ -135,7 +136,7 @@ impl ContainerSetup {
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
-            let sources = self.fetcher().fetch_readable(namespace, &payload::references(pod)).await;
+            let sources = self.fetcher().fetch_for_volumes(namespace, &payload::references(pod)).await;
             sources.map_err(fetch_failed)
         };
         let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
@@ -162,6 +163,10 @@ impl ContainerSetup {
         let mut free_bytes = payload::FILES_BYTES_MAX.saturating_sub(state.bytes.values().sum());
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let allowed_bytes = free_bytes + state.bytes.get(&volume.name).unwrap_or(&0);
+            // As in the kubelet, a path that was removed on the node is not created again for a running pod.
+            if volume.host_path.is_some() && state.made.contains(&volume.name) {
+                continue;
+            }
             let mut left_bytes = allowed_bytes;
             let files = payload::payload(&inputs, volume, &mut left_bytes).transpose();
             match files.and_then(|files| huge_pages::with_page_size(&page_sizes, volume).map(|copy| (copy, files))) {
@@ -179,12 +184,9 @@ impl ContainerSetup {
             let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
             let outcomes = jobs.map(|(volume, files, bytes, source)| {
                 let made = match source {
-                    Some(mut source) => {
-                        if !is_read_only(&volume) {
-                            source.allow_formatting();
-                        }
+                    Some(source) => {
                         let ownership = ownership.filter(|_| !is_read_only(&volume) && changed.insert(source.clone()));
-                        claims::mount(&source, &volume_folder(&root, &uid, CLAIM, &volume.name), ownership, &abandoned)
+                        mount_claim(&root, &uid, &volume, source, ownership, &abandoned)
                     }
                     None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
                     None if memory.is_err() && local::is_in_memory(&volume) => memory.clone(),
@@ -248,6 +250,24 @@ impl ContainerSetup {
         }
         (usable, first_error)
     }
+}
+
+/// Mounts the volume of a claim that is on the node.
+fn mount_claim(
+    root: &Path,
+    uid: &str,
+    volume: &Volume,
+    mut source: claims::Source,
+    ownership: Option<Ownership>,
+    abandoned: &CancellationToken,
+) -> Result<(), String> {
+    if !is_read_only(volume) {
+        source.allow_formatting();
+    }
+    // As in the kubelet. The other pod could lose access to its files, or reject their new modes.
+    let ownership = ownership.filter(|_| !users::has_other(root, uid, CLAIM, &source));
+    claims::mount(&source, &volume_folder(root, uid, CLAIM, &volume.name), is_read_only(volume), ownership, abandoned)?;
+    users::add(root, uid, &volume.name, &source, abandoned).map_err(|error| error.to_string())
 }
 
 /// Fails if the claim was replaced by one with another type of volume, or has the wrong volume mode.

@@ -105,6 +105,19 @@ impl Record {
         Ok(names(&root.join(self.folder()))?.iter().any(|name| name == TARGET))
     }
 
+    /// Removes the target if it is an empty folder, and fails if it has files. A pod writes them there if the mount of the driver
+    /// is missing on the node, so they can be the only copy. A target that is still mounted is unmounted with the pod's folder.
+    pub(super) fn remove_target(&self, root: &Path) -> io::Result<()> {
+        let target = root.join(self.target());
+        match fs::remove_dir(&target) {
+            Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Err(io::Error::other(format!(
+                "{} has files on the node's disk, which are not in the volume; move or delete them",
+                target.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn is_unpublished(&self, root: &Path) -> bool {
         root.join(self.folder()).join(UNPUBLISHED).exists()
     }

@@ -222,6 +222,23 @@ async fn a_volume_is_not_used_if_the_driver_has_not_created_its_target_on_the_no
 }
 
 #[tokio::test]
+async fn files_in_a_target_without_a_mount_keep_the_volume_from_being_released() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+    let mut later = persistent(Value::Null);
+    later.source.volume_handle = "later".into();
+    node.csi.set_up(&pod("a"), "w", &later, false).await.unwrap();
+    let file = published_path(root.path(), "a", "v").unwrap().join("only-copy");
+    fs::write(&file, "data").unwrap();
+    let error = node.csi.tear_down("a").await.unwrap_err();
+    assert!(error.contains("move or delete them"), "{error}");
+    assert!(!published_path(root.path(), "a", "w").unwrap().exists(), "the other volume is released");
+    fs::remove_file(file).unwrap();
+    node.release("a").await;
+}
+
+#[tokio::test]
 async fn an_inline_volume_needs_the_consent_of_the_driver_and_cannot_forge_its_pod() {
     let root = tempfile::tempdir().unwrap();
     let key = "csi.storage.k8s.io/pod.namespace";

@@ -28,7 +28,30 @@ const PRUNED_LEVELS_MAX: usize = 1 << 16;
 ///
 /// Stops early if `is_over` returns true or the folder is moved; the result is then too low.
 pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
-    walk(path, usize::MAX, is_over, |_, _| {})
+    walk(path, usize::MAX, is_over, |_, _| {}).bytes
+}
+
+/// The result of [`walk`].
+#[derive(Default)]
+pub(crate) struct Walked {
+    pub(crate) bytes: u64,
+    /// The first error after which files were skipped that another walk could reach.
+    pub(crate) error: Option<io::Error>,
+}
+
+impl Walked {
+    /// Returns the value, or records the error. A file that was removed or replaced, or that an NFS server denies, is no error.
+    fn check<T>(&mut self, outcome: Result<T, impl Into<io::Error>>) -> Option<T> {
+        const IGNORED: [Errno; 5] = [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::ACCESS, Errno::PERM];
+        let error = match outcome {
+            Ok(value) => return Some(value),
+            Err(error) => error.into(),
+        };
+        if !Errno::from_io_error(&error).is_some_and(|number| IGNORED.contains(&number)) {
+            self.error.get_or_insert(error);
+        }
+        None
+    }
 }
 
 /// As [`disk_usage`]. Also calls `visit` with the folder and the name of each entry below `path`, down to `depth_max` levels.
@@ -39,20 +62,23 @@ pub(crate) fn walk(
     depth_max: usize,
     is_over: impl Fn() -> bool,
     mut visit: impl FnMut(BorrowedFd, &CStr),
-) -> u64 {
-    let Ok(top) = open(CWD, path).and_then(Level::new) else {
-        return statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW).map_or(0, |found| blocks_bytes(found.st_blocks));
+) -> Walked {
+    let mut walked = Walked::default();
+    let Some(top) = walked.check(open(CWD, path).and_then(Level::new)) else {
+        walked.bytes = statat(CWD, path, AtFlags::SYMLINK_NOFOLLOW).map_or(0, |found| blocks_bytes(found.st_blocks));
+        return walked;
     };
     let device = top.id.0;
-    let mut bytes = top.bytes;
+    walked.bytes = top.bytes;
     let mut levels = vec![top];
     while let Some(level) = levels.last_mut() {
         let Some(dir) = level.dir.as_mut().filter(|_| !is_over()) else { break };
-        let Some(Ok(entry)) = dir.read() else {
+        let Some(entry) = dir.read().and_then(|entry| walked.check(entry)) else {
             let below = levels.pop().and_then(|level| level.dir);
             if let (Some(parent), Some(below)) = (levels.last_mut(), below)
-                && parent.reopen(&below).is_err()
+                && let Err(error) = parent.reopen(&below)
             {
+                walked.error.get_or_insert(error);
                 break;
             }
             continue;
@@ -60,7 +86,7 @@ pub(crate) fn walk(
         level.offset = entry.offset();
         let name = entry.file_name();
         let Ok(at) = dir.fd() else { break };
-        let Ok(found) = statat(at, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let Some(found) = walked.check(statat(at, name, AtFlags::SYMLINK_NOFOLLOW)) else { continue };
         let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
         // On overlayfs, a file can report another device than its folder.
         if is_dot(name) || is_folder && found.st_dev != device {
@@ -70,21 +96,21 @@ pub(crate) fn walk(
         if !is_folder {
             // Each hard link counts its share of the file. All links are in the same volume, so together they count it
             // once.
-            bytes += blocks_bytes(found.st_blocks) / links(&found).max(1);
+            walked.bytes += blocks_bytes(found.st_blocks) / links(&found).max(1);
             continue;
         }
         // The container may have replaced the folder in the meantime.
-        let Ok(next) = open(at, name).and_then(Level::new) else { continue };
+        let Some(next) = walked.check(open(at, name).and_then(Level::new)) else { continue };
         if next.id.0 != device || levels.len() >= depth_max {
             continue;
         }
-        bytes += next.bytes;
+        walked.bytes += next.bytes;
         levels.push(next);
         if let Some(far) = levels.len().checked_sub(OPEN_MAX + 1) {
             levels[far].dir = None;
         }
     }
-    bytes
+    walked
 }
 
 /// One folder on the path from the top to the folder that is being measured or pruned.
@@ -293,6 +319,20 @@ mod tests {
             rustix::fs::mkdirat(&at, c"d", Mode::from_raw_mode(0o700)).unwrap();
             open(&at, c"d").unwrap()
         })
+    }
+
+    #[test]
+    fn a_walk_that_cannot_return_to_a_folder_reports_an_error() {
+        let root = tempfile::tempdir().unwrap();
+        let moved = root.path().join("top/moved");
+        std::fs::create_dir_all(moved.join("d/".repeat(OPEN_MAX)).join("last")).unwrap();
+        assert!(walk(&root.path().join("top"), usize::MAX, || false, |_, _| {}).error.is_none());
+        let move_away = |_: BorrowedFd, name: &CStr| {
+            if name == c"last" {
+                std::fs::rename(&moved, root.path().join("elsewhere")).unwrap();
+            }
+        };
+        assert!(walk(&root.path().join("top"), usize::MAX, || false, move_away).error.is_some());
     }
 
     #[test]

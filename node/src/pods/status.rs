@@ -151,9 +151,14 @@ fn fields(pod: &Pod, observed: &Observed, plan: &Plan, health: &Health, context:
         status["ready"] = json!(false);
         status
     });
-    status.insert("ephemeralContainerStatuses".into(), listed(debuggers.collect()));
+    // The kubelet's order. Only init containers keep that of the spec.
+    let by_name = |mut all: Vec<Value>| {
+        all.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
+        all
+    };
+    status.insert("ephemeralContainerStatuses".into(), listed(by_name(debuggers.collect())));
     status.insert("initContainerStatuses".into(), listed(init));
-    status.insert("containerStatuses".into(), listed(main));
+    status.insert("containerStatuses".into(), listed(by_name(main)));
     Value::Object(status)
 }
 
@@ -299,7 +304,9 @@ impl StatusBuilder<'_> {
             return is_init_complete(current);
         }
         let name = &container.name;
+        // A container whose sandbox is lost has no probes, and no network.
         current.state == ContainerState::Running
+            && self.observed.current(name).is_some()
             && !self.context.unready.contains(name)
             && !self.health.starting.contains(name)
     }

@@ -356,7 +356,16 @@ impl Worker {
             tokio::task::coop::consume_budget().await;
             // A deleted pod does not fail, but an eviction shortens its grace period.
             let of_failure = self.health.termination.as_ref().or(plan.failure.as_ref()).and_then(|it| it.grace_seconds);
-            acted |= self.act(pod, &observed, action, of_failure).await?;
+            match self.act(pod, &observed, action, of_failure).await {
+                // An old container that cannot be removed must not keep the status from changing.
+                Err(error @ (Failure::Runtime(_) | Failure::Files(_)))
+                    if matches!(action, Action::Remove(_)) && !acted =>
+                {
+                    self.report(pod, &observed, &plan, now).await?;
+                    return Err(error);
+                }
+                outcome => acted |= outcome?,
+            }
         }
         if acted {
             return Ok(Outcome::Again);
@@ -426,7 +435,7 @@ impl Worker {
                 let Some(one) = observed.containers.iter().find(|one| one.id == *id) else { return Ok(false) };
                 if !self.stopping.contains(id) {
                     self.shared.recorder.pod(pod, Some(&one.name), false, "Killing", message.clone());
-                    self.interrupted.add(one);
+                    self.interrupted.add([one]);
                 }
                 self.stop(pod, observed, &[(one, grace(pod, *grace_seconds))]).await
             }

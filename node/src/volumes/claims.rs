@@ -200,6 +200,7 @@ fn only_storage<T>(all: Option<BTreeMap<String, T>>) -> Option<BTreeMap<String, 
 }
 
 /// Mounts a volume on `target`, unless something is mounted there. `group` is the `fsGroup` of the pod.
+/// `is_read_only` restricts only this mount of a `local` volume, since other pods may write to the same device.
 /// After [`Source::allow_formatting`], a block device without a signature is formatted first.
 ///
 /// # Errors
@@ -207,14 +208,18 @@ fn only_storage<T>(all: Option<BTreeMap<String, T>>) -> Option<BTreeMap<String, 
 pub(crate) fn mount(
     source: &Source,
     target: &Path,
+    is_read_only: bool,
     group: Option<Ownership>,
     abandoned: &CancellationToken,
 ) -> Result<(), String> {
     let shown = |error: io::Error| error.to_string();
-    let (file_system, restrictions) = match source {
+    let (file_system, mut restrictions) = match source {
         Source::Local(_, Some(file_system)) => (Some(file_system), mounts::restrictions(&file_system.options)),
         _ => (None, Vec::new()),
     };
+    if is_read_only && file_system.is_some() {
+        restrictions.push("ro");
+    }
     let restrict = || mounts::restrict(target, &restrictions).map_err(shown);
     if mounts::is_mounted(target).map_err(shown)? {
         // An earlier attempt may have ended before this step.
@@ -307,6 +312,7 @@ mod tests {
         let error = mount(
             &Source::Local(path.clone(), Some(FileSystem::default())),
             &folder.path().join("target"),
+            false,
             None,
             &CancellationToken::new(),
         )
@@ -319,9 +325,14 @@ mod tests {
         let (folder, abandoned) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         abandoned.cancel();
         let target = folder.path().join("pod/target");
-        let error =
-            mount(&Source::Local(folder.path().to_owned(), Some(FileSystem::default())), &target, None, &abandoned)
-                .unwrap_err();
+        let error = mount(
+            &Source::Local(folder.path().to_owned(), Some(FileSystem::default())),
+            &target,
+            false,
+            None,
+            &abandoned,
+        )
+        .unwrap_err();
         assert_eq!((error.as_str(), folder.path().join("pod").exists()), ("the pod has ended", false));
     }
 

@@ -33,12 +33,20 @@ const ST_NOSYMFOLLOW: StatVfsMountFlags = StatVfsMountFlags::from_bits_retain(0x
 static SEARCHES: Semaphore = Semaphore::const_new(SEARCHES_MAX);
 static UNMOUNT_THREADS: Semaphore = Semaphore::const_new(UNMOUNT_THREADS_MAX);
 
-/// Mounts a memory file system with this mode and group on the folder, unless one is mounted there.
+/// Mounts a memory file system with this mode and group on the folder, unless one is mounted there. If possible, its files are
+/// kept out of swap, because they can be Secrets.
 ///
 /// # Errors
 /// The mount failed.
 pub fn memory(folder: &Path, mode: u32, group: Option<u32>, bytes_max: Option<u64>) -> io::Result<()> {
-    mount_once("tmpfs", folder, mode, group, &bytes_max.map(|bytes| format!(",size={bytes}")).unwrap_or_default())
+    let size = bytes_max.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
+    match mount_once("tmpfs", folder, mode, group, &format!("{size},noswap")) {
+        // Linux has the option since 6.4, and rejects it in user namespaces.
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => {
+            mount_once("tmpfs", folder, mode, group, &size)
+        }
+        mounted => mounted,
+    }
 }
 
 /// As [`memory`], with files in huge pages of this size.
@@ -46,12 +54,12 @@ pub(crate) fn huge_pages(folder: &Path, mode: u32, group: Option<u32>, page_byte
     mount_once("hugetlbfs", folder, mode, group, &format!(",pagesize={page_bytes}"))
 }
 
-fn mount_once(kind: &str, folder: &Path, mode: u32, group: Option<u32>, size: &str) -> io::Result<()> {
+fn mount_once(kind: &str, folder: &Path, mode: u32, group: Option<u32>, more: &str) -> io::Result<()> {
     if is_mounted(folder)? {
         return Ok(());
     }
     let group = group.map(|group| format!(",gid={group}")).unwrap_or_default();
-    let options = CString::new(format!("mode={mode:o}{group}{size}")).map_err(io::Error::other)?;
+    let options = CString::new(format!("mode={mode:o}{group}{more}")).map_err(io::Error::other)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     Ok(mount(kind, folder, kind, flags, options.as_c_str())?)
 }
@@ -264,6 +272,22 @@ mod tests {
     fn mount_points_are_found_by_whole_names() {
         let list = b"tmpfs /a tmpfs rw 0 0\nx /a/b\\040c x rw 0 0\nx /ab x rw 0 0\n";
         assert_eq!(below(list, Path::new("/a")), [PathBuf::from("/a"), PathBuf::from("/a/b c")]);
+    }
+
+    #[test]
+    fn a_memory_file_system_is_not_swapped_if_the_kernel_has_that_option() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let has_option = mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), c"noswap").is_ok();
+        unmount_all(folder.path()).unwrap();
+        memory(folder.path(), 0o700, None, None).unwrap();
+        let list = fs::read(MOUNTS).unwrap();
+        unmount_all(folder.path()).unwrap();
+        let list = String::from_utf8_lossy(&list);
+        let line = list.lines().find(|line| line.contains(folder.path().to_str().unwrap())).unwrap();
+        assert_eq!(line.contains("noswap"), has_option, "{line}");
     }
 
     #[test]

@@ -41,7 +41,8 @@ impl Ownership {
     }
 
     /// Changes all files, and the top folder last, so that an interrupted change is repeated. As in the kubelet, a file that
-    /// cannot be changed does not keep the pod from starting. `id` names the volume, and is the same for all of its pods.
+    /// cannot be changed does not keep the pod from starting, but a folder that cannot be read does. `id` names the volume, and is the
+    /// same for all of its pods.
     pub(crate) fn apply(self, id: &str, volume: &Path, abandoned: &CancellationToken) -> io::Result<()> {
         let busy = || io::Error::other("earlier changes of the volume to an fsGroup are still in progress");
         let _turn = TURNS.take(id).ok_or_else(busy)?;
@@ -52,13 +53,14 @@ impl Ownership {
         }
         let (began, mut failure) = (Instant::now(), None);
         let is_over = || abandoned.is_cancelled() || began.elapsed() > CHANGE_MAX;
-        tree::walk(&Path::new(&by_descriptor(&top)).join("."), DEPTH_MAX, is_over, |folder, name| {
+        let walked = tree::walk(&Path::new(&by_descriptor(&top)).join("."), DEPTH_MAX, is_over, |folder, name| {
             let file = openat(folder, name, flags | OFlags::NOFOLLOW, Mode::empty()).map_err(io::Error::from);
             failure = file.and_then(|file| self.change(&file)).err().or(failure.take());
         });
         if is_over() {
             return Err(io::ErrorKind::TimedOut.into());
         }
+        walked.error.map_or(Ok(()), Err)?;
         if let Some(error) = self.change(&top).err().or(failure) {
             tracing::warn!(volume = %volume.display(), %error, "failed to change the group of some files");
         }
@@ -75,7 +77,7 @@ impl Ownership {
     fn new_mode(self, found: &Stat) -> Option<u32> {
         let added = match FileType::from_raw_mode(found.st_mode) {
             FileType::Directory => FOLDER_MODE,
-            FileType::RegularFile => FILE_MODE,
+            FileType::RegularFile | FileType::Fifo | FileType::Socket => FILE_MODE,
             _ => return None,
         };
         (found.st_gid != self.group || found.st_mode & added != added).then_some(found.st_mode & PERMISSIONS | added)
@@ -104,6 +106,19 @@ mod tests {
         assert_eq!(modes_after(true), [0o2770, 0o660, 0o600]);
         assert_eq!(modes_after(true), [0o2770, 0o600, 0o600]);
         assert_eq!(modes_after(false), [0o2770, 0o660, 0o600]);
+    }
+
+    #[test]
+    fn the_group_may_write_to_fifos_and_sockets() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = [("fifo", FileType::Fifo), ("socket", FileType::Socket)].map(|(name, kind)| {
+            let path = folder.path().join(name);
+            rustix::fs::mknodat(rustix::fs::CWD, &path, kind, Mode::RUSR, 0).unwrap();
+            path
+        });
+        let ownership = Ownership { group: folder.path().metadata().unwrap().gid(), trusts_root: false };
+        ownership.apply("special", folder.path(), &CancellationToken::new()).unwrap();
+        assert_eq!(files.map(|path| path.metadata().unwrap().mode() & PERMISSIONS), [FILE_MODE; 2]);
     }
 
     #[test]

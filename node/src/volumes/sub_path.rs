@@ -74,6 +74,14 @@ pub fn open(
     find_or_create(path, |prefix| beneath(&root, prefix), create)
 }
 
+/// Resolves the links in a path, because [`open`] rejects all absolute ones. `None` if the path is missing or leads out of the volume.
+///
+/// Use this only for a `hostPath`: the lookup can visit any path of the node.
+pub(crate) fn without_links(volume: &Path, path: &str) -> Option<String> {
+    let resolved = volume.join(path).canonicalize().ok()?;
+    Some(resolved.strip_prefix(volume.canonicalize().ok()?).ok()?.to_str()?.to_owned())
+}
+
 /// Opens `path` with `look_up`, after `create` has added each missing folder to its parent.
 ///
 /// Links can make a single lookup take milliseconds, and a path can have 2,000 names. So an existing path is looked up

@@ -1,4 +1,4 @@
-//! Readiness of pods that are being stopped.
+//! Readiness of pods that are being stopped, or whose worker waits for something else.
 
 use super::*;
 
@@ -104,4 +104,15 @@ async fn the_end_of_the_app_is_reported_while_its_sidecar_is_stopped() {
     assert!(time.as_secs() < 100, "{time:?}");
     assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
     assert_eq!(status["phase"], Value::Null, "the pod ends after its sidecar");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_readiness_probe_is_reported_while_the_image_of_a_debugger_is_pulled() {
+    let (runtime, mut debugged) = draining_pod().await;
+    debugged["metadata"] = pod("p")["metadata"].clone();
+    debugged["spec"]["containers"][0]["livenessProbe"] = Value::Null;
+    debugged["spec"]["ephemeralContainers"] = json!([{"name": "debug", "image": "large", "imagePullPolicy": "Always"}]);
+    runtime.inject("pull_image", Fault::Takes(Duration::from_secs(200)));
+    let (_, time) = first_unready_status(&runtime, debugged).await;
+    assert!((20..100).contains(&time.as_secs()), "{time:?}");
 }

@@ -116,6 +116,17 @@ async fn a_job_does_not_succeed_during_the_back_off_after_failed_probes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_does_not_succeed_after_a_failed_post_start_hook() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    pod["spec"]["containers"][0]["lifecycle"] = json!({"postStart": {"exec": {"command": ["false"]}}});
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+    assert!(runtime.created().iter().any(|one| one.attempt == 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_job_with_a_sidecar_runs_again_after_the_loss_of_its_sandbox() {
     let (mut pod, runtime) = job_that_exits_cleanly();
     pod["spec"]["initContainers"] = json!([{"name": "s", "image": "web", "restartPolicy": "Always"}]);
@@ -169,4 +180,62 @@ async fn a_new_agent_restarts_a_container_that_its_predecessor_has_stopped() {
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
     until(|| runtime.created().len() > runs).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_loss_of_its_sandbox_does_not_make_a_pod_ready() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": ["false"]}});
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+    runtime.inner.kill_sandbox_process(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    until(|| runtime.created().iter().any(|one| one.attempt == 1)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["containerStatuses"][0]["ready"] != true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_is_reported_although_an_old_container_cannot_be_removed() {
+    let runtime = FaultyRuntime::new();
+    run_containers(&runtime, "p", &["c", "old"], "web").await;
+    let containers = runtime.inner.list_containers(None).await.unwrap();
+    runtime.inner.crash(&containers.iter().find(|one| one.name == "old").unwrap().id, 1);
+    runtime.inject("remove_container", Fault::KeepsFailing);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod("p"))]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["status"]["containerStatuses"][0]["ready"] == true)).await;
+    assert!(runtime.was_called("remove_container"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_evicted_job_does_not_succeed_if_the_agent_restarts_before_it_reports_the_eviction() {
+    let ((pod, runtime), folder) = (job_that_exits_cleanly(), tempfile::tempdir().unwrap());
+    let (api, first) = (FakeApi::new([("nodes", node()), ("pods", pod.clone())]), Supervisor::new());
+    let (mut evicting, mut real) = options(folder.path());
+    let config = "cgroupsPerQOS: false\nevictionHard: {}\n\
+        evictionSoft: {memory.available: 1Ei}\nevictionSoftGracePeriod: {memory.available: 1m}";
+    real.kubelet = kubelet_config(config).unwrap().into();
+    evicting.real = Some(real);
+    start(api.client(), evicting, Arc::new(runtime.clone()), Duration::ZERO, &first).await.unwrap();
+    until(|| api.writes().iter().any(|write| write.body["status"]["reason"] == "Evicted")).await;
+    first.shut_down();
+    first.wait(Duration::from_secs(60)).await;
+
+    let (api, runs) = (FakeApi::new([("nodes", node()), ("pods", pod)]), runtime.created().len());
+    let (options, second) = (options(folder.path()).0, Supervisor::new());
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
+    assert!(runtime.created().len() > runs);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_statuses_of_app_containers_are_sorted_by_name() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("p"));
+    pod["spec"]["containers"] = json!([{"name": "web", "image": "web"}, {"name": "proxy", "image": "web"}]);
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    let statuses = api.until(|write| write.body["status"]["containerStatuses"].as_array().cloned()).await;
+    assert_eq!([&statuses[0]["name"], &statuses[1]["name"]], ["proxy", "web"]);
 }

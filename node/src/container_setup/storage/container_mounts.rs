@@ -54,10 +54,12 @@ pub(crate) async fn mounts(
                 tracing::warn!(pod = pod.metadata.name, %error, "{failed}");
                 failed
             };
+            let is_host_path = volume.host_path.is_some();
             let (folder, volume, bound) = (folder.clone(), host.clone(), target.clone());
             let prepared = in_volumes(pod, true, move |abandoned| {
                 // Remove the mount of the previous container: the volume may have another file at this path by now.
                 mounts::remove(&bound)?;
+                let part = is_host_path.then(|| sub_path::without_links(&volume, &part)).flatten().unwrap_or(part);
                 let part = sub_path::open(&folder, &volume, &part, content, &abandoned);
                 fail_if_abandoned(&abandoned)?;
                 Ok::<_, io::Error>(part.and_then(|part| sub_path::bind(&part, &bound)))

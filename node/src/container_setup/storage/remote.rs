@@ -34,7 +34,10 @@ impl ContainerSetup {
     async fn mount_remote(&self, pod: &Pod, volume: &Volume, source: Remote, state: &mut State) -> Result<(), String> {
         let name = volume.name.as_str();
         match source {
-            Remote::Nfs(source, options) => {
+            Remote::Nfs(mut source, options) => {
+                if super::is_read_only(volume) {
+                    source.read_only = Some(true);
+                }
                 let target = volume_folder(&self.settings().root, uid(pod), kind(volume), name);
                 nfs::mount(&source, &options, &target).await.map_err(|error| error.to_string())
             }

@@ -138,7 +138,7 @@ async fn volumes_that_repeat_a_short_object_wait_for_a_slot() {
         pod(volumes, json!([{"name": "v", "mountPath": "/v"}]))
     });
     let namespace = long.metadata.namespace.as_deref().unwrap_or_default();
-    let with_slot = setup.fetcher().fetch(namespace, &payload::references(&long)).await.unwrap();
+    let with_slot = setup.fetcher().fetch_for_volumes(namespace, &payload::references(&long)).await.unwrap();
     setup.ensure_volumes(&once, &[], &mut State::default()).await.unwrap();
     let error = setup.ensure_volumes(&repeated, &[], &mut State::default()).await.unwrap_err();
     assert!(error.contains("waiting for other pods"), "{error}");
@@ -219,6 +219,84 @@ async fn the_mount_options_of_a_local_volume_restrict_its_mount() {
     setup.remove_volumes(&pod).await.unwrap();
     crate::volumes::mounts::unmount_all(disk.path()).unwrap();
     assert_eq!(found, (wanted, Flags::NOSUID, 0));
+}
+
+#[tokio::test]
+async fn no_sub_path_is_created_in_a_read_only_claim() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounts need root");
+    }
+    let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (setup, _) = with_claim(root.path(), json!({"local": {"path": disk.path()}}));
+    let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x", "readOnly": true}}]);
+    let pod = pod(volumes, json!([{"name": "d", "mountPath": "/d", "subPath": "typo"}]));
+    setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap();
+    let mounted = mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await;
+    setup.remove_volumes(&pod).await.unwrap();
+    assert_eq!((mounted.is_ok(), disk.path().join("typo").exists()), (false, false));
+}
+
+#[tokio::test]
+async fn a_sub_path_of_a_host_path_may_have_absolute_links_that_stay_in_the_volume() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounts need root");
+    }
+    let (root, host) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fs::create_dir(host.path().join("5")).unwrap();
+    for (name, target, is_valid) in [("inside", host.path().join("5"), true), ("outside", "/etc".into(), false)] {
+        std::os::unix::fs::symlink(target, host.path().join(name)).unwrap();
+        let volumes = json!([{"name": "h", "hostPath": {"path": host.path()}}]);
+        let pod = pod(volumes, json!([{"name": "h", "mountPath": "/h", "subPath": name}]));
+        let mounted = mounts(root.path(), &pod, &pod.spec.as_ref().unwrap().containers[0], |_| None).await;
+        crate::volumes::mounts::unmount_all(root.path()).unwrap();
+        assert_eq!(mounted.is_ok(), is_valid, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn an_update_of_other_volumes_does_not_create_a_host_path_again() {
+    let root = tempfile::tempdir().unwrap();
+    let (options, real) = testing::options(root.path());
+    let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+    let flag = root.path().join("flag");
+    let volumes = json!([{"name": "h", "hostPath": {"path": flag, "type": "FileOrCreate"}},
+        {"name": "cm", "configMap": {"name": "missing", "optional": true}}]);
+    let mut pod = pod(volumes, json!([{"name": "h", "mountPath": "/h"}, {"name": "cm", "mountPath": "/cm"}]));
+    let mut state = State::default();
+    setup.ensure_volumes(&pod, &[], &mut state).await.unwrap();
+    fs::remove_file(&flag).unwrap();
+    pod.metadata.labels = Some([("starts".to_owned(), "an-update".to_owned())].into());
+    setup.ensure_volumes(&pod, &[], &mut state).await.unwrap();
+    assert!(!flag.exists());
+}
+
+#[tokio::test]
+async fn an_fs_group_does_not_change_a_local_volume_that_another_pod_uses() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: mounts need root");
+    }
+    let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (setup, pod) = with_claim(root.path(), json!({"local": {"path": disk.path()}}));
+    let pods = [("u1", 5), ("u2", 6), ("u3", 7)].map(|(uid, group)| {
+        let mut pod = pod.clone();
+        pod.metadata.uid = Some(uid.to_owned());
+        pod.spec.as_mut().unwrap().security_context = serde_json::from_value(json!({"fsGroup": group})).unwrap();
+        pod
+    });
+    let data = disk.path().join("data");
+    fs::create_dir(&data).unwrap();
+    let group_and_mode = || data.metadata().map(|found| (found.gid(), found.mode() & 0o777)).unwrap();
+    setup.ensure_volumes(&pods[0], &[], &mut State::default()).await.unwrap();
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o700)).unwrap();
+    setup.ensure_volumes(&pods[1], &[], &mut State::default()).await.unwrap();
+    let while_used = group_and_mode();
+    // The first pod has stopped, and the mount of the second one is lost, as in a reboot.
+    users::release(root.path(), "u1").await.unwrap();
+    crate::volumes::mounts::unmount_all(&crate::volumes::pod_folder(root.path(), "u2")).unwrap();
+    setup.ensure_volumes(&pods[2], &[], &mut State::default()).await.unwrap();
+    crate::volumes::mounts::unmount_all(root.path()).unwrap();
+    assert_eq!([while_used, group_and_mode()], [(5, 0o700), (7, 0o770)]);
 }
 
 #[tokio::test]

@@ -107,12 +107,12 @@ impl ContainerSetup {
             usage.layer_inodes = usage.inodes;
             usage.files = folders.files.iter().map(used).sum();
             for (name, folder) in &folders.volumes {
-                let bytes = walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1);
+                let bytes = walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1).bytes;
                 usage.volumes.insert(name.clone(), bytes);
             }
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));
             for folder in &folders.of_runtime {
-                usage.files += walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1);
+                usage.files += walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1).bytes;
             }
             usage
         });

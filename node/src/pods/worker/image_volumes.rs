@@ -2,7 +2,7 @@
 
 use super::{Failure, Shared, Worker};
 use crate::container_setup::storage::IMAGE;
-use crate::pods::observed::uid;
+use crate::pods::observed::{Observed, uid};
 use crate::volumes::{mounts, pod_folder, volume_folder};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use std::collections::BTreeSet;
@@ -14,7 +14,12 @@ const ID_EXTENSION: &str = "id";
 
 impl Worker {
     /// Pulls and mounts the image volumes of a container. Returns false if the container has to wait for an image.
-    pub(super) async fn ensure_image_volumes(&mut self, pod: &Pod, container: &Container) -> Result<bool, Failure> {
+    pub(super) async fn ensure_image_volumes(
+        &mut self,
+        pod: &Pod,
+        observed: &Observed,
+        container: &Container,
+    ) -> Result<bool, Failure> {
         let Some(root) = self.shared.options.real.as_ref().map(|real| real.root.clone()) else { return Ok(true) };
         let used: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
@@ -31,7 +36,7 @@ impl Worker {
                 continue;
             }
             let image = source.reference.as_deref().unwrap_or_default();
-            if !self.ensure_image(pod, &container.name, image, source.pull_policy.as_deref()).await? {
+            if !self.ensure_image(pod, observed, &container.name, image, source.pull_policy.as_deref()).await? {
                 return Ok(false);
             }
             let Some(id) = self.usable_image(pod, image).await?.map(|found| found.id) else {

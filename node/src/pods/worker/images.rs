@@ -2,7 +2,7 @@
 //! waits.
 
 use super::{Failure, Worker};
-use crate::pods::observed::containers;
+use crate::pods::observed::{Observed, containers};
 use crate::pods::status::{WAITING_BYTES_MAX, cut};
 use crate::pods::{ephemeral, image_name};
 use jiff::Timestamp;
@@ -70,6 +70,7 @@ impl Worker {
     pub(super) async fn ensure_image(
         &mut self,
         pod: &Pod,
+        observed: &Observed,
         name: &str,
         image: &str,
         policy: Option<&str>,
@@ -121,7 +122,7 @@ impl Worker {
         }
         recorder.pod(pod, Some(name), false, "Pulling", format!("Pulling image {image:?}"));
         let began = tokio::time::Instant::now();
-        match self.unless_ending(self.pull(pod, image)).await?? {
+        match self.unless_ending(self.with_readiness(pod, observed, self.pull(pod, image))).await?? {
             Ok(id) => {
                 self.pulls.verified.extend(id.map(|id| (image.to_owned(), id)));
                 self.pulls.failed.remove(image);

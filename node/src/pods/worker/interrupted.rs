@@ -30,9 +30,13 @@ impl Interrupted {
         Self { ids: file.as_deref().and_then(records::read).unwrap_or_default(), file }
     }
 
-    /// Must be called before the container is stopped.
-    pub(super) fn add(&mut self, container: &ContainerStatus) {
-        if self.ids.insert(container.name.clone(), container.id.clone()).as_ref() != Some(&container.id) {
+    /// Must be called before the containers are stopped. Writes the file at most once.
+    pub(super) fn add<'a>(&mut self, containers: impl IntoIterator<Item = &'a ContainerStatus>) {
+        let mut is_changed = false;
+        for container in containers {
+            is_changed |= self.ids.insert(container.name.clone(), container.id.clone()).as_ref() != Some(&container.id);
+        }
+        if is_changed {
             self.save();
         }
     }

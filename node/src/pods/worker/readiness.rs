@@ -1,4 +1,4 @@
-//! Reports the readiness of a pod while its containers are stopped, which can take its whole grace period.
+//! Reports the readiness of a pod while its worker waits: for the stop of containers, an image or volumes.
 //!
 //! Services use terminating pods only while they are ready, so a container can end its traffic by failing its probe.
 
@@ -11,24 +11,53 @@ use k8s_openapi::api::core::v1::Pod;
 use node_cri::ContainerState;
 use serde_json::json;
 use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::Notify;
 
 /// Fields of the status that show readiness. The others, such as the phase, change when the containers have stopped.
 const FIELDS: [&str; 3] = ["conditions", "containerStatuses", "initContainerStatuses"];
+/// Shorter work needs no report of its own, because the sync reports the status afterwards.
+const SLOW_WORK_MIN: Duration = Duration::from_secs(1);
+
+/// Wakes the worker when it is dropped.
+struct PendingWake<'a>(&'a Notify);
+
+impl Drop for PendingWake<'_> {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}
 
 impl Worker {
+    /// Runs a step of a sync, and reports the readiness meanwhile if it is slow and containers are running.
+    pub(super) async fn with_readiness<T>(&self, pod: &Pod, observed: &Observed, work: impl Future<Output = T>) -> T {
+        let report = async {
+            tokio::time::sleep(SLOW_WORK_MIN).await;
+            Box::pin(self.report_readiness(pod, observed)).await
+        };
+        tokio::select! {
+            done = work => done,
+            never = report, if observed.running().next().is_some() => match never {},
+        }
+    }
+
     /// Reports the results of readiness probes, and containers that have already ended, until the future is dropped.
     pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed) -> Infallible {
         if is_static(pod) || self.shared.setup.is_none() {
             return std::future::pending().await;
         }
         let (mut changes, mut pod) = (self.pod.clone(), pod.clone());
+        // The notification can be about anything else, such as a failed liveness probe, so the worker must get it too.
+        let mut pending_wake = None;
         loop {
             let newest = changes.borrow_and_update().clone();
             pod.status.clone_from(&newest.status);
             pod.metadata.resource_version.clone_from(&newest.metadata.resource_version);
             let has_failed = !self.report_if_changed(&pod, observed).await;
             tokio::select! {
-                () = self.wake.notified() => {}
+                () = self.wake.notified() => {
+                    pending_wake.get_or_insert_with(|| PendingWake(&self.wake));
+                }
                 Ok(()) = changes.changed() => {}
                 () = tokio::time::sleep(RETRY), if has_failed => {}
             }

@@ -8,7 +8,7 @@ use crate::options::Options;
 use crate::pods::observed::Observed;
 use crate::pods::roster::Roster;
 use crate::user_namespaces;
-use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder};
+use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder, users};
 use kube::Client;
 use node_cri::Runtime;
 use std::path::Path;
@@ -57,6 +57,7 @@ impl Shared {
         self.release_addresses(uid);
         // First, since other pods may be waiting for its devices and ReadWriteOncePod volumes.
         self.setup.iter().try_for_each(|setup| setup.hardware.release(uid))?;
+        users::release(&real.root, uid).await?;
         exclusive::release(&real.root, uid).await?;
         if let Some(cgroups) = &self.cgroups
             && let Err(error) = cgroups.remove_pod(uid, &self.roster).await

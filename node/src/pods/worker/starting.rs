@@ -49,8 +49,8 @@ impl Worker {
             return Ok(self.cannot_start(pod, name, CONFIG_ERROR, &rejection.message));
         }
         let image = container.image.as_deref().unwrap_or_default();
-        if !self.ensure_image(pod, name, image, container.image_pull_policy.as_deref()).await?
-            || !self.ensure_image_volumes(pod, container).await?
+        if !self.ensure_image(pod, observed, name, image, container.image_pull_policy.as_deref()).await?
+            || !self.ensure_image_volumes(pod, observed, container).await?
         {
             return Ok(false);
         }

@@ -10,6 +10,7 @@ use crate::pods::termination_order::TerminationOrder;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
 use crate::static_pods::is_static;
+use crate::volumes::users;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use kube::api::{DeleteParams, Preconditions};
 use node_cri::{ContainerStatus, Error};
@@ -97,7 +98,18 @@ impl Worker {
                 let message = format!("Stopping container {}", one.name);
                 self.shared.recorder.pod(pod, Some(&one.name), false, "Killing", message);
             }
+            // A new agent does not know about an eviction or a shutdown that the status does not show yet.
+            let is_retried = pod.spec.as_ref().is_some_and(|spec| spec.restart_policy.as_deref() == Some("OnFailure"));
+            if is_retried && self.health.termination.is_some() && !self.context.has_succeeded {
+                self.interrupted.add(observed.running());
+            }
             return self.stop(pod, observed, &running).await;
+        }
+        // Before the final phase is reported, which lets the successor of the pod start. `Shared::release` repeats it.
+        if let Some(real) = &self.shared.options.real
+            && let Err(error) = users::release(&real.root, uid(pod)).await
+        {
+            tracing::debug!(pod = pod.metadata.name, %error, "failed to release the local volumes of a pod");
         }
         // Earlier sandboxes were stopped when they were replaced.
         for (index, sandbox) in observed.sandboxes.iter().enumerate() {
@@ -158,6 +170,7 @@ impl Worker {
         recorder.pod(pod, Some(&container.name), true, "FailedPostStartHook", "PostStartHook failed".to_owned());
         recorder.pod(pod, Some(&container.name), false, "Killing", "FailedPostStartHook".to_owned());
         let status = self.shared.runtime.container_status(id).await?;
+        self.interrupted.add([&status]);
         self.stop(pod, observed, &[(&status, grace(pod, None))]).await?;
         Ok(Some(hooks::failure_message(pod, container, hook, &error)))
     }

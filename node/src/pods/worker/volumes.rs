@@ -46,7 +46,7 @@ impl Worker {
         let mut state = std::mem::take(&mut self.volumes);
         let work = Box::pin(async {
             tokio::select! {
-                outcome = setup.ensure_volumes(pod, &ips, &mut state) => outcome,
+                outcome = self.with_readiness(pod, observed, setup.ensure_volumes(pod, &ips, &mut state)) => outcome,
                 never = self.report_slow_volumes(pod) => match never {},
             }
         });
