@@ -229,7 +229,7 @@ impl<K: Cached> Watch<K> {
         }
     }
 
-    /// The first list is applied while it arrives. Nobody acts on it before its end, and handling all objects at once would block the
+    /// The first list is applied while it arrives. No controller acts on it before its end, and handling all objects at once would block the
     /// thread.
     fn is_first_list(&self) -> bool {
         self.shared.seen.borrow().is_none()

@@ -1,4 +1,4 @@
-//! Tells which revisions of a cache are more than a minute old.
+//! Records which revisions of a cache are more than a minute old.
 //!
 //! The cache does not know which revisions the store has compacted. Lists at old revisions therefore go to the store, so that their
 //! continue tokens expire even if no object of the kind changes.
