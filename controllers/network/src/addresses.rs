@@ -101,7 +101,10 @@ impl Controller {
         if let Some(pods) = &self.pods {
             self.host_port_pods.follow(pods, move || for_pods(true));
         }
-        self.services.on_change(move |delta| for_services(delta.states().into_iter().flatten().any(plan::is_balanced)));
+        self.services.on_change(move |delta| {
+            let has_node_port = |service| plan::node_ports(service).next().is_some();
+            for_services(delta.states().into_iter().flatten().any(|one| plan::is_balanced(one) || has_node_port(one)));
+        });
         let services = Arc::clone(&self.services);
         self.slices.on_change(move |delta| {
             let is_local = |key: &Key| services.index().get(key).is_some_and(|service| plan::is_local(&service));
@@ -131,7 +134,9 @@ impl Controller {
             current.unwrap_or_default() != servers
         });
         self.ingress_writer.replace(outdated.map(|ingress| (Arc::clone(ingress), servers.clone())).collect());
-        let mut services = services.index().list();
+        let all = services.index().list();
+        let node_ports = plan::NodePorts::of(&all);
+        let mut services = all.clone();
         services.retain(|service| options.has_load_balancer && plan::is_balanced(service));
         let ingress_ports = if ingresses.is_empty() { &[][..] } else { &options.ingress_ports };
         let assigned = plan::assign_ports(services, &options.reserved_ports, ingress_ports, &mut self.granted.lock());
@@ -146,6 +151,7 @@ impl Controller {
                 if points.is_empty() && !occupied.is_empty() {
                     conflict = Some("A pod of another namespace uses one of the ports as a host port".to_owned());
                 }
+                conflict = conflict.or(node_ports.remove_from(&service, &mut points));
             }
             if let Some(message) = conflict {
                 self.context.recorder.event(&*service, Level::Warning, FAILED, message);

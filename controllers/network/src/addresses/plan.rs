@@ -147,6 +147,43 @@ pub(super) fn assign_ports(
     outcomes
 }
 
+/// The node ports of all Services, with the uids of their Services.
+pub(super) struct NodePorts<'a>(HashMap<(i32, &'a str), &'a Option<String>>);
+
+impl<'a> NodePorts<'a> {
+    pub(super) fn of(services: &'a [Arc<Service>]) -> Self {
+        Self(
+            services.iter().flat_map(|service| node_ports(service).map(|port| (port, &service.metadata.uid))).collect(),
+        )
+    }
+
+    /// Removes the node ports of other Services from the entries of a load balancer, and returns the reason if there are any. The
+    /// other ports stay, because any tenant can choose a node port.
+    ///
+    /// A proxy serves node ports only on its own addresses. It would send a connection to the node port of another node to the
+    /// load balancer instead.
+    pub(super) fn remove_from(&self, balancer: &Service, points: &mut Vec<LoadBalancerIngress>) -> Option<String> {
+        let is_foreign = |port: (i32, &str)| self.0.get(&port).is_some_and(|uid| **uid != balancer.metadata.uid);
+        let (port, protocol) = ports(balancer).find(|port| is_foreign(*port))?;
+        // The proxies would forward all ports for an entry without any.
+        points.retain_mut(|point| {
+            let ports = point.ports.get_or_insert_default();
+            ports.retain(|one| !is_foreign((one.port, &one.protocol)));
+            !ports.is_empty()
+        });
+        Some(format!("Port {port}/{protocol} is the node port of another Service"))
+    }
+}
+
+/// The allocated node ports of a Service with their protocols, including that of its health check. An ExternalName can have any
+/// numbers in these fields.
+pub(super) fn node_ports(service: &Service) -> impl Iterator<Item = (i32, &str)> {
+    let spec = service.spec.as_ref().filter(|spec| matches!(spec.type_.as_deref(), Some("NodePort" | "LoadBalancer")));
+    let health = spec.and_then(|spec| spec.health_check_node_port).map(|port| (port, "TCP"));
+    let ports = spec.into_iter().flat_map(|spec| &spec.ports).flatten();
+    ports.filter_map(|port| Some((port.node_port?, port.protocol.as_deref().unwrap_or("TCP")))).chain(health)
+}
+
 /// Reduces the published entries to the wanted addresses and ports. The result is never larger, so it fits into the object.
 /// Entries without ports are removed, because the proxies would forward all ports of the Service.
 pub(super) fn still_wanted(

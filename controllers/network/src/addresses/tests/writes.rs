@@ -184,6 +184,35 @@ async fn a_load_balancer_whose_status_cannot_be_published_loses_an_occupied_addr
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_load_balancer_does_not_take_the_node_port_of_another_service() {
+    let cluster = Cluster::start().await;
+    let mut balancer = service([30080, 30081], &json!([]));
+    balancer["spec"]["ports"][1]["nodePort"] = json!(30081);
+    cluster.put("tenant", "x", balancer);
+    pass(Duration::from_secs(5)).await;
+    assert_eq!(cluster.points("x"), points(&NODES, &[30080, 30081]));
+    // The node ports of an ExternalName are not allocated, so a tenant can name any number there.
+    for (kind, left) in [("ExternalName", &[30080, 30081][..]), ("NodePort", &[30081])] {
+        let spec = json!({"type": kind, "ports": [{"port": 80, "nodePort": 30080}]});
+        cluster.put("ops", "registry", json!({"kind": "Service", "spec": spec}));
+        pass(Duration::from_secs(5)).await;
+        assert_eq!(cluster.points("x"), points(&NODES, left), "{kind}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_port_does_not_free_the_other_ports_of_a_load_balancer() {
+    let cluster = Cluster::start().await;
+    cluster.put("ops", "x", service([8443, 32400], &json!([])));
+    pass(Duration::from_secs(5)).await;
+    let mut hostile = service([8443], &json!([]));
+    hostile["spec"]["ports"][0]["nodePort"] = json!(32400);
+    cluster.put("tenant", "y", hostile);
+    pass(Duration::from_secs(5)).await;
+    assert_eq!([cluster.points("x"), cluster.points("y")], [points(&NODES, &[8443]), json!([])]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_withdrawal_removes_old_ports_and_leaves_no_entry_without_ports() {
     for (old, left) in [(&[81, 82][..], points(&NODES, &[82])), (&[81], json!([])), (&[], json!([]))] {
         let cluster = Cluster::start().await;
