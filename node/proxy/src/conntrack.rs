@@ -1,4 +1,5 @@
-//! Deletes the kernel's entries of UDP flows that lead to a removed backend or to none, and of all flows of ended pods.
+//! Deletes the kernel's entries of UDP flows that lead to a removed backend or to none, or that come from an excluded client, and
+//! of all flows of ended pods.
 //!
 //! UDP has no end of a connection: a client that keeps sending from one port would never get another backend. The messages are
 //! those of `linux/netfilter/nfnetlink_conntrack.h`.
@@ -7,6 +8,7 @@ pub(crate) mod sysctls;
 
 use crate::route::{Family, Protocol};
 use crate::table::RouteChange;
+use ipnet::IpNet;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
 use std::collections::{HashMap, HashSet};
@@ -43,8 +45,24 @@ const RESPONSE_MAX: Duration = Duration::from_secs(10);
 /// Limit of a [`Backlog`], which grows while updates or deletions keep failing. A larger one is cleared, and its stale flows stay.
 const BACKLOG_FRONTENDS_MAX: usize = 100_000;
 
-/// The valid backends of frontends.
-type Valid = HashMap<SocketAddr, HashSet<SocketAddr>>;
+/// The valid flows, by frontend.
+type Valid = HashMap<SocketAddr, ValidFlows>;
+
+#[derive(Clone)]
+struct ValidFlows {
+    backends: HashSet<SocketAddr>,
+    /// The allowed clients, as sorted networks that do not overlap; `None` for all.
+    sources: Option<Vec<IpNet>>,
+}
+
+impl ValidFlows {
+    fn allows(&self, client: IpAddr) -> bool {
+        self.sources.as_ref().is_none_or(|sources| {
+            let first = sources.partition_point(|network| network.broadcast() < client);
+            sources.get(first).is_some_and(|network| network.contains(&client))
+        })
+    }
+}
 
 /// The UDP frontends that have changed since their stale flows were last deleted.
 #[derive(Default)]
@@ -57,7 +75,10 @@ impl Backlog {
         }
         for change in changes.iter().filter(|change| change.frontend.protocol == Protocol::Udp) {
             let backends = change.new.iter().flat_map(|route| route.all_backends());
-            self.0.insert(change.frontend.address, backends.map(|backend| backend.address).collect());
+            let flow_only = change.new.iter().flat_map(|route| &route.flow_only).copied();
+            let backends = backends.map(|backend| backend.address).chain(flow_only).collect();
+            let sources = change.new.as_ref().and_then(|route| route.sources.clone());
+            self.0.insert(change.frontend.address, ValidFlows { backends, sources });
         }
     }
 
@@ -134,8 +155,10 @@ fn request(socket: &OwnedFd, kind: u16, flags: u16, body: &[u8]) -> io::Result<(
 }
 
 fn is_stale(entry: &[u8], valid: &Valid) -> Option<bool> {
-    let backends = valid.get(&udp_address(tuple(entry, CTA_TUPLE_ORIG)?, DESTINATION)?)?;
-    Some(!backends.contains(&udp_address(tuple(entry, CTA_TUPLE_REPLY)?, SOURCE)?))
+    let request = tuple(entry, CTA_TUPLE_ORIG)?;
+    let flows = valid.get(&udp_address(request, DESTINATION)?)?;
+    let backend = udp_address(tuple(entry, CTA_TUPLE_REPLY)?, SOURCE)?;
+    Some(!flows.backends.contains(&backend) || !flows.allows(ip(request, SOURCE)?))
 }
 
 /// The destination after its translation. `None` for an open connection.

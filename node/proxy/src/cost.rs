@@ -27,5 +27,19 @@ pub(crate) fn of<'a>(routes: impl Iterator<Item = &'a Route> + Clone, mode: Mode
 
 fn memory_bytes(route: &Route) -> usize {
     let source_bytes = route.sources.as_deref().map_or(0, size_of_val);
-    FRONTEND_BYTES + route.all_backends().count() * size_of::<Backend>() + source_bytes
+    FRONTEND_BYTES
+        + route.all_backends().count() * size_of::<Backend>()
+        + size_of_val(&route.flow_only[..])
+        + source_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_that_only_keep_their_flows_have_a_cost() {
+        let route = Route { flow_only: vec!["10.42.0.2:53".parse().unwrap(); 1000], ..Route::default() };
+        assert!(memory_bytes(&route) >= 32_000);
+    }
 }

@@ -44,9 +44,11 @@ impl Plan {
     }
 
     pub(crate) fn remove_backends_in(&mut self, networks: &BTreeSet<IpNet>) {
+        let is_outside = |address: &SocketAddr| !networks.iter().any(|network| network.contains(&address.ip()));
         for route in self.routes.values_mut() {
+            route.flow_only.retain(is_outside);
             for backends in std::iter::once(&mut route.backends).chain(route.external.as_mut()) {
-                backends.retain(|backend| !networks.iter().any(|network| network.contains(&backend.address.ip())));
+                backends.retain(|backend| is_outside(&backend.address));
             }
         }
     }
@@ -60,11 +62,16 @@ impl Plan {
         }
     }
 
+    /// Ends the flows to endpoints that get no new ones, as IPVS does when it removes a real server.
+    pub(crate) fn remove_flow_only(&mut self) {
+        self.routes.values_mut().for_each(|route| route.flow_only.clear());
+    }
+
     /// Returns `None` if the plan is full.
     fn add(&mut self, ip: IpAddr, port: u16, protocol: Protocol, route: Route) -> Option<()> {
         let per_backend = if route.affinity_seconds.is_some() { SET_COST } else { 1 };
         let sources = route.sources.as_ref().map_or(0, |sources| SET_COST + sources.len());
-        self.cost += 2 + route.all_backends().count() * per_backend + sources;
+        self.cost += 2 + route.all_backends().count() * per_backend + route.flow_only.len() + sources;
         (!self.is_cut()).then(|| {
             self.routes.entry(Frontend { address: SocketAddr::new(ip, port), protocol }).or_insert(route);
         })
@@ -123,12 +130,19 @@ impl Planner<'_> {
             let affinity_seconds = self.affinity_seconds();
             let common =
                 Route { has_endpoints: !anywhere.is_empty(), affinity_seconds, affinity_set, ..Route::default() };
+            let has_flows = protocol == Protocol::Udp;
+            let besides = |backends: &[_]| if has_flows { endpoints.serving_besides(backends) } else { Vec::new() };
             let backends = if is_local(&spec.internal_traffic_policy) { &here } else { &anywhere }.clone();
             let origin = if index == 0 && is_api(self.service) { Origin::ApiClusterIp } else { Origin::ClusterIp };
-            plan.add(cluster_ip, number, protocol, Route { origin, backends, ..common.clone() })?;
+            plan.add(
+                cluster_ip,
+                number,
+                protocol,
+                Route { origin, flow_only: besides(&backends), backends, ..common.clone() },
+            )?;
 
             let external = is_local(&spec.external_traffic_policy).then_some(here);
-            let public = Route { backends: anywhere, external, ..common };
+            let public = Route { flow_only: besides(&anywhere), backends: anywhere, external, ..common };
             if let Some(node_port) = port_number(port.node_port) {
                 for ip in &node_ips {
                     plan.add(*ip, node_port, protocol, Route { origin: Origin::NodePort, ..public.clone() })?;

@@ -35,6 +35,8 @@ pub(crate) struct Route {
     pub(crate) backends: Vec<Backend>,
     /// Replaces `backends` for clients outside the cluster, which keep their address (`externalTrafficPolicy: Local`).
     pub(crate) external: Option<Vec<Backend>>,
+    /// Only for UDP: further endpoints that still serve. They keep their flows, but get no new ones.
+    pub(crate) flow_only: Vec<SocketAddr>,
     /// True if the Service has endpoints on some node. Without a backend, packets are then dropped instead of rejected, so that
     /// a load balancer can send the next one elsewhere.
     pub(crate) has_endpoints: bool,

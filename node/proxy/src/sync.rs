@@ -268,6 +268,7 @@ impl Proxy {
         }
         if self.kernel.mode == Mode::Ipvs {
             plan.bypass_ipvs(&self.local_ports);
+            plan.remove_flow_only();
         }
         let exempt: Vec<_> = plan.routes.extract_if(.., |_, route| route.leads_to_api()).collect();
         self.limit(key, &mut plan);

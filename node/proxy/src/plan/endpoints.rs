@@ -5,6 +5,7 @@ use crate::Options;
 use crate::route::{BACKENDS_MAX, Backend, Family, Protocol};
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -56,6 +57,14 @@ impl Endpoints {
             |level: &usize| hints(*level).all(|hint| hint.is_some()) && hints(*level).any(|hint| hint == Some(true));
         let level = (0..2).find(is_usable);
         self.select(|one| level.is_none_or(|level| one.hints[level] == Some(true)))
+    }
+
+    /// The serving endpoints that are not in `backends`, because they terminate, or because of hints or a traffic policy.
+    pub(super) fn serving_besides(&self, backends: &[Backend]) -> Vec<SocketAddr> {
+        let used: BTreeSet<_> = backends.iter().map(|backend| backend.address).collect();
+        let serving = self.0.iter().filter(|one| one.is_ready || one.is_draining).map(|one| one.backend.address);
+        let others: BTreeSet<_> = serving.filter(|address| !used.contains(address)).collect();
+        others.into_iter().take(BACKENDS_MAX).collect()
     }
 
     /// The backends for the traffic policy `Local`.

@@ -33,7 +33,12 @@ impl Balancer {
         Some(backend)
     }
 
-    pub(super) fn allows(&self, client: IpAddr, backend: SocketAddr) -> bool {
+    /// True if an existing flow may stay on its backend.
+    pub(super) fn keeps(&self, client: IpAddr, backend: SocketAddr) -> bool {
+        self.allows(client, backend) || (self.route.flow_only.contains(&backend) && !self.backends(client).is_empty())
+    }
+
+    fn allows(&self, client: IpAddr, backend: SocketAddr) -> bool {
         self.backends(client).iter().any(|other| other.address == backend)
     }
 

@@ -42,7 +42,7 @@ pub(super) async fn serve(listener: Arc<Listener>) {
             continue;
         };
         let known = flows.remove(&client).filter(|flow| flow.socket.strong_count() > 0);
-        let known = known.filter(|flow| listener.balancer.lock().allows(client.ip(), flow.backend));
+        let known = known.filter(|flow| listener.balancer.lock().keeps(client.ip(), flow.backend));
         if let Some(flow) = known.or_else(|| start_flow(&listener, &socket, client))
             && let Some(to_backend) = flow.socket.upgrade()
             && to_backend.send(&datagram).await.is_ok()

@@ -225,6 +225,10 @@ fn run(name: &str, mode: Mode) {
     let mut node = Node::new(&lab, mode);
     assert_eq!(Ok(node.proxy.kernel.mode), name.parse());
     udp_flows_follow_the_endpoints(&lab, &mut node);
+    if mode != Mode::Ipvs {
+        udp_flows_stay_on_a_draining_endpoint(&lab, &mut node);
+    }
+    udp_flows_of_an_excluded_source_end(&lab, &mut node);
     all_clients_reach_all_endpoints(&lab, &mut node);
     clients_keep_their_endpoint(&lab, &mut node);
     traffic_policies_select_local_endpoints(&lab, &mut node);
@@ -244,6 +248,26 @@ fn udp_flows_follow_the_endpoints(lab: &Lab, node: &mut Node) {
             until(|| flow().ok().filter(|response| response.starts_with(pod)).ok_or(pod));
         }
     }
+}
+
+fn udp_flows_stay_on_a_draining_endpoint(lab: &Lab, node: &mut Node) {
+    node.set(json!({}), &["a"]);
+    let flow = lab.flow("c", CLUSTER_IPS[0]);
+    until(|| flow().ok().filter(|response| response.starts_with('a')).ok_or("a"));
+    node.set(json!({}), &["draining a", "b"]);
+    assert!(flow().unwrap().starts_with('a'));
+    assert!(lab.flow("c", CLUSTER_IPS[0])().unwrap().starts_with('b'));
+    node.set(json!({}), &["b"]);
+    until(|| flow().ok().filter(|response| response.starts_with('b')).ok_or("b"));
+}
+
+fn udp_flows_of_an_excluded_source_end(lab: &Lab, node: &mut Node) {
+    let limited_to = |range: &str| json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/24", range]});
+    node.set(limited_to("192.0.2.0/24"), &["a"]);
+    let flow = lab.flow("outside", "192.0.2.1:80");
+    until(|| flow().map_err(|_| "a response"));
+    node.set(limited_to("203.0.113.0/24"), &["a"]);
+    assert!(flow().is_err());
 }
 
 fn all_clients_reach_all_endpoints(lab: &Lab, node: &mut Node) {
@@ -420,14 +444,16 @@ impl<'a> Node<'a> {
         self.informers.services.apply(from_value(service).unwrap());
         for (index, family) in ["IPv4", "IPv6"].into_iter().enumerate() {
             let endpoint = |host: &&str| {
-                let (node, addresses) = match *host {
+                let is_draining = host.starts_with("draining ");
+                let (node, addresses) = match host.trim_start_matches("draining ") {
                     "a" => ("node", ["10.42.0.2", "fd42::2"]),
                     "b" => ("node", ["10.42.0.3", "fd42::3"]),
                     "node" => ("node", ["192.0.2.1", "2001:db8::1"]),
                     "distant" => ("other", ["198.51.100.200", "2001:db8:1111:2222:3333:4444:5555:7777"]),
                     _ => ("other", ["192.0.2.9", "2001:db8::9"]),
                 };
-                json!({"nodeName": node, "addresses": [addresses[index]]})
+                let conditions = json!({"ready": !is_draining, "terminating": is_draining});
+                json!({"nodeName": node, "addresses": [addresses[index]], "conditions": conditions})
             };
             let slice = json!({"addressType": family, "ports": targets, "endpoints": Vec::from_iter(hosts.iter().map(endpoint)),
                 "metadata": {"namespace": "default", "name": family, "resourceVersion": version,
