@@ -331,8 +331,10 @@ impl Store for LocalStore {
 
     async fn lease_keep_alive(&self, request: pb::LeaseKeepAliveRequest) -> Result<pb::LeaseKeepAliveResponse> {
         self.check_serving()?;
+        // Taken first, as in etcd. A later revision could be that of the lease's revocation.
+        let header = Some(self.header_now());
         let ttl = self.replica.lease_keep_alive(request.id).await?;
-        Ok(pb::LeaseKeepAliveResponse { header: Some(self.header_now()), id: request.id, ttl })
+        Ok(pb::LeaseKeepAliveResponse { header, id: request.id, ttl })
     }
 
     async fn lease_time_to_live(&self, request: pb::LeaseTimeToLiveRequest) -> Result<pb::LeaseTimeToLiveResponse> {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum TTL. A higher one is rejected with [`Error::LeaseTtlTooLarge`].
 pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Minimum TTL; a lower one is raised to it. As in etcd, it follows from the election timeout (one second), because a
+/// Minimum TTL; a lower one is raised to it. This is the value of etcd with the default election timeout, because a
 /// lease must outlive a change of leader.
 pub const TTL_SECONDS_MIN: i64 = 2;
 

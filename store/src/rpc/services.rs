@@ -15,6 +15,9 @@ use super::stream_end::{until, until_stopped};
 use super::{range_stream, snapshot};
 use crate::local_store::LocalStore;
 
+/// Concurrent renewals of one stream. Each waits for a quorum, and etcd's client sends those of all its leases over one stream.
+const STREAM_RENEWALS_MAX: usize = 128;
+
 /// All services of one member.
 #[derive(Clone)]
 pub(super) struct Services {
@@ -104,11 +107,11 @@ impl lease_server::Lease for Services {
         self.check_leader(&request)?;
         let lost = requires_leader(&request).then(|| self.store.replica().leadership().leader_lost());
         let store = Arc::clone(&self.store);
-        let replies = request.into_inner().then(move |request| {
+        let replies = request.into_inner().map(move |request| {
             let store = Arc::clone(&store);
             async move { store.lease_keep_alive(request.map_err(too_large)?).await.map_err(status) }
         });
-        let replies = until_stopped(replies, &self.stop);
+        let replies = until_stopped(replies.buffered(STREAM_RENEWALS_MAX), &self.stop);
         Ok(Response::new(match lost {
             Some(lost) => until(replies, lost, Error::NO_LEADER),
             None => replies,

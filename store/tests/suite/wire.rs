@@ -210,6 +210,28 @@ async fn the_lease_stream_responds_to_every_renewal_in_order() {
     member.shut_down().await;
 }
 
+#[tokio::test]
+async fn the_renewals_of_a_stream_run_together_and_report_the_revision_of_their_start() {
+    let cluster = Cluster::start(|config| config.listen_client_urls = vec!["http://127.0.0.1:0".into()]).await;
+    let follower = cluster.follower().await;
+    let store = cluster.client(follower);
+    store.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 5 }).await.unwrap();
+    let responses = cluster.net.hold(store::peer::Method::Lease, None, true, 0);
+    let mut renewals = Renewals::open(&connect(cluster.member(follower)).await, &[]).await.unwrap();
+    for _ in 0..5 {
+        renewals.send(5).await;
+    }
+    let are_renewed = || responses.reached.load(std::sync::atomic::Ordering::SeqCst) == 5;
+    eventually("the leader has handled all renewals", || async { are_renewed().then_some(()) }).await;
+    // This could also be the revocation of the lease.
+    let later = put_at(&store, "key", "value").await;
+    responses.permits.close();
+    for _ in 0..5 {
+        let reply = renewals.next().await;
+        assert_eq!((reply.ttl, reply.header.unwrap().revision), (60, later - 1));
+    }
+}
+
 // proves: ST-23
 #[tokio::test]
 async fn a_streamed_range_is_the_range_in_chunks() {

@@ -87,6 +87,10 @@ impl Replica {
         }
         // A client may have revoked the lease meanwhile.
         let exists = self.state.mvcc().lease(id).is_some();
+        if exists && renewal.ttl_seconds == 0 {
+            // The lease was unknown at the renewal, but exists now: a follower can apply a grant before the leader.
+            return Ok(None);
+        }
         Ok(Some(Some(if exists { renewal.ttl_seconds } else { 0 })))
     }
 
