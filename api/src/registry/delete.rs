@@ -53,9 +53,15 @@ impl Registry {
         admission::delete(self, kind, cx, name).await?;
         let fail = |error| kind.status(&error, name);
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
-        let mut can_mark = true;
+        // The pod as it was when the write of its deletionTimestamp failed.
+        let mut unmarked: Option<Arc<Stored>> = None;
         loop {
             let stored = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
+            // etcd can apply a write although it reports a full store. The node may then have removed the pod. A new pod with its
+            // name must stay.
+            if let Some(removed) = unmarked.take_if(|first| first.uid() != stored.uid()) {
+                return Ok(gone(kind, removed, None));
+            }
             let (object, memory) = self.decode(cx, kind, &stored).await?;
             let decision = consider(self, kind, cx, options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
@@ -64,8 +70,8 @@ impl Registry {
                     continue;
                 }
             }
-            let must_mark =
-                can_mark && matches!(&decision, Ok(Decision::Delete(Some(last))) if needs_mark(kind, &stored, last));
+            let must_mark = unmarked.is_none()
+                && matches!(&decision, Ok(Decision::Delete(Some(last))) if needs_mark(kind, &stored, last));
             let (change, last) = match decision? {
                 Decision::Mark(value) if cx.dry_run => return Ok(Deleted::Pending(Object::Unstored(value))),
                 Decision::Delete(last) if cx.dry_run => return Ok(gone(kind, stored, last)),
@@ -79,8 +85,8 @@ impl Registry {
             let _memory = last.as_ref().map(|_| memory);
             let written = match edit.write(change, kind.ttl()).await {
                 // The pod must be removable even if the store is full, or if the mark makes it too large.
-                Err(StorageError::Store(_)) if must_mark => {
-                    can_mark = false;
+                Err(StorageError::Store(error)) if must_mark && !error.outcome_unknown() => {
+                    unmarked = Some(stored);
                     continue;
                 }
                 written => written.map_err(fail)?,
@@ -135,6 +141,7 @@ async fn consider(
         shown.to_mut().grace_period_seconds = Some(seconds);
     }
     admission::dynamic::delete(registry, kind, cx, &object, &shown).await?;
+    cx.deadline.check()?;
     Ok(decide(kind, cx, options, object))
 }
 

@@ -311,6 +311,7 @@ impl Registry {
             self.stored_bytes.check_update(kind, cx, part, new, old)?;
         }
         if part == Part::Exact {
+            cx.deadline.check()?;
             return Ok((Vec::new(), Charges::default()));
         }
         let charges = admission::charge(self, kind, cx, new, Some(old)).await?;

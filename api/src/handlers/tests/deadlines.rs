@@ -123,3 +123,18 @@ async fn a_late_write_makes_no_further_checks_of_the_authorizer() {
     crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
     server.post(&format!("{DEPLOYMENTS}?timeout=1s"), &object).await.expect(504);
 }
+
+#[tokio::test]
+async fn nothing_is_deleted_or_finalized_after_a_webhook_has_used_up_the_time() {
+    let (server, backend) =
+        (Server::start().await, crate::outbound::testing::Server::start(|_, _| json!("hang")).await);
+    server.post(MAPS, &map("m")).await.expect(201);
+    let mut namespace = server.get("/api/v1/namespaces/default").await.expect(200);
+    namespace["spec"]["finalizers"] = json!([]);
+    let mut hook = super::webhooks::hook(&backend, "slow", "*/*");
+    (hook["failurePolicy"], hook["timeoutSeconds"]) = (json!("Ignore"), json!(2));
+    server.hooks("validating", &[hook]).await;
+    let (path, finalize) = (format!("{MAPS}/m?timeout=1s"), "/api/v1/namespaces/default/finalize?timeout=1s");
+    let (deleted, finalized) = tokio::join!(server.delete(&path), server.put(finalize, &namespace));
+    assert_eq!((deleted.code, finalized.code), (504, 504));
+}

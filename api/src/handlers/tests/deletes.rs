@@ -202,6 +202,22 @@ async fn watchers_see_the_grace_period_of_a_forced_deletion() {
     }
 }
 
+/// A second attempt could find the successor of the pod.
+#[tokio::test]
+async fn a_forced_deletion_ends_if_the_outcome_of_its_mark_is_unknown() {
+    let store = std::sync::Arc::new(store_client::MemoryStore::new());
+    let server = Server::on(store.clone(), |registry| registry).await;
+    server
+        .post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "default"}}))
+        .await
+        .expect(201);
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = "n".into();
+    server.post(PODS, &object).await.expect(201);
+    store.lose_reply("/registry/pods/", true);
+    server.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(500);
+}
+
 #[tokio::test]
 async fn a_repeated_deletion_keeps_the_policy_during_the_grace_period_and_sets_no_time_in_the_past() {
     let server = Server::start().await;
