@@ -108,7 +108,7 @@ impl Probes {
             }
             alive.insert(current.id.clone());
             if let Some(status) = statuses.get(current.id.as_str()).filter(|_| !self.known.contains(&current.id)) {
-                self.restore(status, container, &current.id);
+                self.restore(pod, status, container, &current.id);
             }
             let result = |kind| self.results.lock().get(&(current.id.clone(), kind)).copied().flatten();
             let name = container.name.clone();
@@ -175,12 +175,15 @@ impl Probes {
 
     /// Restores the probe results of a running container from its status after a restart of the agent: it stays ready, and
     /// its startup probe does not run again. A container that this agent started has no status yet.
-    fn restore(&self, status: &ContainerStatus, container: &Container, id: &str) {
+    fn restore(&self, pod: &Pod, status: &ContainerStatus, container: &Container, id: &str) {
         let mut results = self.results.lock();
         if container.startup_probe.is_some() && status.started == Some(true) {
             results.insert((id.to_owned(), ProbeKind::Startup), Some(true));
         }
-        if container.readiness_probe.is_some() && status.ready {
+        // After a long outage of the agent, the node controller has changed only this condition.
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_pod_unready = conditions.any(|condition| condition.type_ == "Ready" && condition.status != "True");
+        if container.readiness_probe.is_some() && status.ready && !is_pod_unready {
             results.insert((id.to_owned(), ProbeKind::Readiness), Some(true));
         }
     }
@@ -299,6 +302,22 @@ mod tests {
             probes.apply(&pod, &observed, &runtime, &recorder, &wake, &mut health, &mut unready);
             assert_eq!((health.starting.is_empty(), unready.is_empty()), (is_restored, is_restored), "{reported_id}");
         }
+
+        // The node controller has marked the pod as not ready while the agent was away.
+        let mut pod = Pod::clone(&running_pod(&format!("fake://{id}")));
+        let conditions = json!([{"type": "Ready", "status": "False"}]);
+        pod.status.as_mut().unwrap().conditions = serde_json::from_value(conditions).unwrap();
+        let (mut health, mut unready) = (Health::default(), BTreeSet::new());
+        Probes::default().apply(
+            &Arc::new(pod),
+            &observed,
+            &runtime,
+            &recorder,
+            &Arc::default(),
+            &mut health,
+            &mut unready,
+        );
+        assert_eq!((health.starting.is_empty(), unready.is_empty()), (true, false));
     }
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 mod monitor;
 
 use crate::pods::observed::is_sidecar;
-use crate::pods::resources::is_critical;
+use crate::pods::resources::{is_critical, limits};
 use api_machinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use std::collections::BTreeMap;
@@ -60,13 +60,15 @@ pub fn eviction_message(pod: &Pod, usage: &Usage) -> Option<String> {
             return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit \"{limit}\". ", volume.name));
         }
     }
-    if let Some(limit) = pod_limit(pod)
+    if let Some(&limit) = limits(spec).get(EPHEMERAL_STORAGE)
         && exceeds(usage.disk_bytes(pod), limit)
     {
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "));
     }
-    spec.containers.iter().chain(spec.init_containers.iter().flatten()).find_map(|container| {
-        let limit = limit(container)?;
+    // As in the kubelet, init containers other than sidecars count only for the limit of the pod.
+    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+    spec.containers.iter().chain(sidecars).find_map(|container| {
+        let limit = limit(container).filter(|limit| !limit.is_zero())?;
         let used = usage.containers.get(&container.name)?;
         exceeds(*used, limit)
             .then(|| format!("Container {} exceeded its local ephemeral storage limit \"{limit}\". ", container.name))
@@ -84,17 +86,6 @@ fn size_limit(volume: &Volume) -> Option<Quantity> {
 
 fn limit(container: &Container) -> Option<Quantity> {
     container.resources.as_ref()?.limits.as_ref()?.get(EPHEMERAL_STORAGE)?.0.parse().ok()
-}
-
-/// The limit of the pod as a whole: the sum of the containers that run at the same time or, if it is higher, the limit of
-/// a single init container.
-fn pod_limit(pod: &Pod) -> Option<Quantity> {
-    let spec = pod.spec.as_ref()?;
-    let init = || spec.init_containers.iter().flatten();
-    let side_by_side = spec.containers.iter().chain(init().filter(|container| is_sidecar(container)));
-    let sum = side_by_side.filter_map(limit).reduce(Quantity::plus);
-    let alone = init().filter(|container| !is_sidecar(container)).filter_map(limit).max();
-    sum.max(alone)
 }
 
 #[cfg(test)]
@@ -137,6 +128,21 @@ mod tests {
         assert_eq!(eviction_message(&pages, &used(9, 1)), None, "huge pages are not storage");
         let files = Usage { files: 6 << 20, ..Usage::default() };
         assert!(eviction_message(&both, &files).is_some(), "a termination message takes storage");
+    }
+
+    #[test]
+    fn plain_init_containers_and_limits_of_zero_count_only_for_the_total() {
+        let limit = |text: &str| json!({ "ephemeral-storage": text });
+        let mut pod = pod([limit("0"), limit("1Mi")], json!({}));
+        let init = json!([{"name": "sidecar", "restartPolicy": "Always", "resources": {"limits": limit("2Mi")}},
+            {"name": "init", "resources": {"limits": limit("4Mi")}}]);
+        pod.spec.as_mut().unwrap().init_containers = serde_json::from_value(init).unwrap();
+        for (name, mebibytes, is_evicted) in
+            [("a", 1, false), ("init", 6, false), ("init", 7, true), ("sidecar", 3, true)]
+        {
+            let usage = Usage { containers: [(name.to_owned(), mebibytes << 20)].into(), ..Usage::default() };
+            assert_eq!(eviction_message(&pod, &usage).is_some(), is_evicted, "{name} {mebibytes}");
+        }
     }
 
     #[test]

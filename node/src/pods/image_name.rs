@@ -48,14 +48,16 @@ fn has_upper(text: &str) -> bool {
 }
 
 fn is_registry(text: &str) -> bool {
-    let (host, port) = text.split_once(':').unwrap_or((text, "0"));
+    let (host, port) = text.rsplit_once(':').filter(|_| !text.ends_with(']')).unwrap_or((text, "0"));
+    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let is_ipv6 = address.is_some_and(|address| address.parse::<std::net::Ipv6Addr>().is_ok());
     let is_part = |part: &str| {
         part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
             && !part.is_empty()
             && !part.starts_with('-')
             && !part.ends_with('-')
     };
-    host.split('.').all(is_part) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
+    (is_ipv6 || host.split('.').all(is_part)) && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// True for lower-case letters and digits that are separated by one dot, one or two underscores, or dashes.
@@ -91,10 +93,32 @@ mod tests {
     #[test]
     fn invalid_image_names_are_rejected() {
         let digest = format!("web@sha256:{}", "a".repeat(64));
-        for good in ["web", "web:1.2-x_y", "a/b__c/d-e", "registry.test:5000/a/b:1", "localhost/a", digest.as_str()] {
+        for good in [
+            "web",
+            "web:1.2-x_y",
+            "a/b__c/d-e",
+            "registry.test:5000/a/b:1",
+            "localhost/a",
+            "[fd00::1]:5000/a:1",
+            "[::1]/a",
+            digest.as_str(),
+        ] {
             assert_eq!(check(good), Ok(()), "{good}");
         }
-        for bad in ["", ":1", "web:", "web:-1", "a//b", "a_/b", "a..b", "-a", "web@sha256:12", "we b", "bad-.test/a"] {
+        for bad in [
+            "",
+            ":1",
+            "web:",
+            "web:-1",
+            "a//b",
+            "a_/b",
+            "a..b",
+            "-a",
+            "web@sha256:12",
+            "we b",
+            "bad-.test/a",
+            "[::x]/a",
+        ] {
             assert_eq!(check(bad), Err(INVALID.to_owned()), "{bad}");
         }
         let long = "repository name must not be more than 255 characters";
