@@ -4,7 +4,7 @@
 //! that discovery returns ([`kinds`]), and deletes objects or changes their metadata as the graph requires. The graph may be
 //! outdated: before anything is deleted, the object and its missing owners are read from the server.
 //!
-//! Nothing is deleted before the first list of every kind has arrived. Without all dependents in the graph, an owner that
+//! Deletions wait at most 30 s for the first list of a kind, and orphaning waits for every list. Without all dependents in the graph, an owner that
 //! is deleted with the policy Orphan would lose its finalizer while dependents still refer to it, and they would be
 //! collected.
 

@@ -38,14 +38,14 @@ pub(crate) type MetadataInformer = Informer<PartialObjectMeta<DynamicObject>>;
 /// An informer, and the part of the term in which its kind is served.
 type Running = (Arc<MetadataInformer>, Supervisor);
 
-/// The first full list of an informer of any kind. One object that cannot be decrypted keeps it from arriving.
-pub(crate) trait FirstList: Send + Sync {
+/// The full list of an informer of any kind. One object that cannot be decrypted keeps it from arriving.
+pub(crate) trait FullList: Send + Sync {
     /// False before the list has arrived, and while the informer waits for a further one.
     fn is_current(&self) -> bool;
     fn arrival(&self) -> BoxFuture<'_, ()>;
 }
 
-impl<K: Cached> FirstList for Informer<K> {
+impl<K: Cached> FullList for Informer<K> {
     fn is_current(&self) -> bool {
         Informer::is_current(self)
     }
@@ -170,12 +170,12 @@ impl Informers {
         &self,
         kind: &ApiResource,
         handler: impl Fn(&ObjectMeta, bool) + Send + 'static,
-    ) -> Option<Arc<dyn FirstList>> {
+    ) -> Option<Arc<dyn FullList>> {
         macro_rules! find {
             ($($informer:ident)*) => {
                 $(if is_kind(&self.$informer, kind) {
                     on_metadata(&self.$informer, handler);
-                    let list: Arc<dyn FirstList> = self.$informer.clone();
+                    let list: Arc<dyn FullList> = self.$informer.clone();
                     return Some(list);
                 })*
             };

@@ -1,6 +1,6 @@
 //! Selects the controllers that run, by the names and rules of kube-controller-manager's flag `--controllers`.
 
-use crate::informers::FirstList;
+use crate::informers::FullList;
 use crate::{Context, Informers};
 use daemon::{OnError, TaskKind};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ const START: TaskKind = TaskKind { name: "start of a controller", on_error: OnEr
 struct Entry(&'static [&'static str], fn(&Context), &'static [ListOf]);
 
 /// Selects one of the informers.
-type ListOf = fn(&Informers) -> &dyn FirstList;
+type ListOf = fn(&Informers) -> &dyn FullList;
 
 /// A [`ListOf`] for each named field of [`Informers`].
 macro_rules! lists {

@@ -323,8 +323,8 @@ fn file_mount(path: &str, file: &Path) -> Mount {
     Mount { container_path: path.to_owned(), host_path: file.to_string_lossy().into_owned(), ..Mount::default() }
 }
 
-/// Reads one of [`network::RESOLVER_FILES`]. A missing file counts as empty. Other errors are returned, because a pod would keep the
-/// incomplete settings until it ends.
+/// Reads `/etc/hosts` or one of [`network::RESOLVER_FILES`]. A missing file counts as empty. Other errors are returned, because a pod
+/// would keep the incomplete settings until it ends.
 fn read_resolver_file(path: &str) -> Result<String, String> {
     match fs::read(path) {
         // Comments can have another encoding.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! set up:     write the record, report volumesInUse, wait for the attachment, stage, publish, expand
-//! tear down:  unpublish, remove the record; the last record of a staged volume moves to its staging folder instead
+//! tear down:  unpublish, remove the empty target and the record; the last record of a staged volume moves to its staging folder instead
 //! afterwards: unstage, remove that record, remove the volume from volumesInUse
 //! ```
 //!

@@ -278,7 +278,7 @@ impl<K: Cached> Shared<K> {
     }
 
     /// Sets the version that the index shows completely. This happens before handlers are called: they trigger reconciliations
-    /// that wait for this version.
+    /// that wait for this version. At the end of a list, it happens only before the handlers of `on_list`.
     fn advance(&self, seen: Option<u64>) {
         if seen.is_some() {
             // Notifies only if a task waits, which none does after the first list. A task that subscribes later reads the new value.

@@ -157,7 +157,7 @@ impl Controller {
         // Read before the policy, which then has all changes before this position.
         let position = self.backlog.lock().position();
         let Some(policy) = self.policies.index().get(&key) else {
-            // At the end of a list, the index is ahead of the backlog.
+            // While the handlers get the changes of a list, the backlog does not have all of them yet.
             if self.policies.is_listing() || !self.backlog.lock().may_delete(&key) {
                 return Ok(Next::After(BATCH_DELAY));
             }

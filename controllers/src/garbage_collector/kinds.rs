@@ -2,7 +2,7 @@
 
 use super::graph::Identity;
 use crate::discover::Kind;
-use crate::informers::{FirstList, MetadataInformer};
+use crate::informers::{FullList, MetadataInformer};
 use kube::api::DynamicObject;
 use kube::{Api, Client};
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ struct Entry {
     kind: Kind,
     watch: Option<Watch>,
     /// The list of `watch` or of a shared informer; `None` if the kind is not collected.
-    list: Option<Arc<dyn FirstList>>,
+    list: Option<Arc<dyn FullList>>,
     added: Instant,
 }
 
@@ -37,12 +37,12 @@ impl Kinds {
     }
 
     pub(super) fn add(&self, kind: Kind, watch: Option<Watch>) {
-        let list = watch.clone().map(|watch| watch as Arc<dyn FirstList>);
+        let list = watch.clone().map(|watch| watch as Arc<dyn FullList>);
         self.0.lock().insert(name(&kind), Entry { kind, watch, list, added: Instant::now() });
     }
 
     /// Adds a kind that is observed through an informer of the other controllers.
-    pub(super) fn add_shared(&self, kind: Kind, list: Arc<dyn FirstList>) {
+    pub(super) fn add_shared(&self, kind: Kind, list: Arc<dyn FullList>) {
         self.0.lock().insert(name(&kind), Entry { kind, watch: None, list: Some(list), added: Instant::now() });
     }
 
@@ -87,7 +87,7 @@ impl Kinds {
         }
     }
 
-    fn lists(&self) -> Vec<Arc<dyn FirstList>> {
+    fn lists(&self) -> Vec<Arc<dyn FullList>> {
         self.0.lock().values().filter_map(|entry| entry.list.clone()).collect()
     }
 }

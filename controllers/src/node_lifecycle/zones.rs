@@ -100,7 +100,6 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    // proves: CT-17
     #[test]
     fn the_old_labels_name_a_zone_too() {
         let mut zones = Zones::default();
@@ -111,6 +110,7 @@ mod tests {
         assert_eq!(zones.zones.len(), 2);
     }
 
+    // proves: CT-17
     #[test]
     fn evictions_slow_down_or_stop_when_many_nodes_fail() {
         let node = |zone: &str, ready: &str| -> Arc<Node> {

@@ -41,7 +41,7 @@ impl From<kube::Error> for Failure {
 pub(super) struct Claims {
     client: Client,
     informer: Arc<Informer<PersistentVolumeClaim>>,
-    /// Changes of owners. With an outdated owner, a pod could be deleted while its claim would be deleted with it.
+    /// Changes of owners, which the informer must show first. Otherwise a pod could be deleted while it still owns its claim.
     pub(super) writes: Writes<PersistentVolumeClaim>,
     recorder: Recorder,
     /// Delays before claims are created again, by uid of the set and name of the claim.

@@ -35,7 +35,7 @@ pub(crate) fn disk_usage(path: &Path, is_over: impl Fn() -> bool) -> u64 {
 #[derive(Default)]
 pub(crate) struct Walked {
     pub(crate) bytes: u64,
-    /// The first error after which files were skipped that another walk could reach.
+    /// The first error that made the walk skip files. A retry may reach them.
     pub(crate) error: Option<io::Error>,
 }
 

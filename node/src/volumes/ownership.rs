@@ -60,7 +60,9 @@ impl Ownership {
         if is_over() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        walked.error.map_or(Ok(()), Err)?;
+        if let Some(error) = walked.error {
+            return Err(error);
+        }
         if let Some(error) = self.change(&top).err().or(failure) {
             tracing::warn!(volume = %volume.display(), %error, "failed to change the group of some files");
         }

@@ -23,7 +23,7 @@ pub(crate) fn add(
     abandoned: &CancellationToken,
 ) -> io::Result<()> {
     fail_if_abandoned(abandoned)?;
-    record(source).map_or(Ok(()), |record| fs::create_dir_all(pod_folder(root, uid).join(record).join(name)))
+    records_folder(source).map_or(Ok(()), |record| fs::create_dir_all(pod_folder(root, uid).join(record).join(name)))
 }
 
 /// Removes the records of a pod whose containers have stopped. Its successor can start long before its volumes are unmounted.
@@ -34,8 +34,8 @@ pub(crate) async fn release(root: &Path, uid: &str) -> io::Result<()> {
 
 /// True if another pod has mounted this volume. `kind` is the folder of the mount points.
 pub(crate) fn has_other(root: &Path, uid: &str, kind: &str, source: &Source) -> bool {
-    let Some(record) = record(source) else { return false };
-    // Records also outlast a restart of the machine, which mounts do not.
+    let Some(record) = records_folder(source) else { return false };
+    // A record outlasts a restart of the machine, but its mount does not.
     let has_mount = |other: &str| {
         let mut points =
             names(&pod_folder(root, other).join(&record)).map(|name| volume_folder(root, other, kind, &name));
@@ -49,7 +49,7 @@ fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
 }
 
 /// The path of the records in the folder of a pod; `None` for other types of volumes.
-fn record(source: &Source) -> Option<PathBuf> {
+fn records_folder(source: &Source) -> Option<PathBuf> {
     let Source::Local(path, _) = source else { return None };
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
     Some(Path::new(VOLUMES).join(FOLDER).join(format!("{hash:x}")))

@@ -102,7 +102,7 @@ impl<K: Cached> Watch<K> {
                 self.shared.set_needs_list(false);
             } else if let Err(error) = outcome {
                 tracing::warn!(kind = std::any::type_name::<K>(), %error, "watch failed; resuming");
-                // The server no longer has the events since that version.
+                // The events since that version are gone, or the CustomResourceDefinition has changed.
                 if matches!(&error, Error::Api(status) if status.code == 410) {
                     *position = None;
                     self.shared.set_needs_list(true);

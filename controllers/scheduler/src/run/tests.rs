@@ -289,7 +289,7 @@ async fn deleted_pods_do_not_wait_for_their_volumes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_pod_is_scheduled_while_the_pods_are_listed_again() {
+async fn no_pod_is_scheduled_while_the_changes_of_a_list_are_handled() {
     let cluster = Cluster::start().await;
     cluster.add("deleted cpu=2 node=n priority=9");
     cluster.add("low cpu=2 node=n");

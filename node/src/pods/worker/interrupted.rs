@@ -1,4 +1,4 @@
-//! Records the containers that the agent has stopped in order to replace them, for example after a failed probe.
+//! Records the containers that the agent has stopped before they completed, for example after a failed probe or for an eviction.
 //!
 //! Such a container has not completed its work, even if it exits with 0. The runtime does not show that, so a new agent reads it from
 //! the pod's folder.

@@ -19,7 +19,7 @@ const FIELDS: [&str; 3] = ["conditions", "containerStatuses", "initContainerStat
 /// Shorter work needs no report of its own, because the sync reports the status afterwards.
 const SLOW_WORK_MIN: Duration = Duration::from_secs(1);
 
-/// Wakes the worker when it is dropped.
+/// Passes a consumed notification on to the worker's main loop when it is dropped.
 struct PendingWake<'a>(&'a Notify);
 
 impl Drop for PendingWake<'_> {

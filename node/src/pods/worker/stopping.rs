@@ -98,7 +98,7 @@ impl Worker {
                 let message = format!("Stopping container {}", one.name);
                 self.shared.recorder.pod(pod, Some(&one.name), false, "Killing", message);
             }
-            // A new agent does not know about an eviction or a shutdown that the status does not show yet.
+            // If the agent restarts before it reports an eviction or a shutdown, exit code 0 must not count as success.
             let is_retried = pod.spec.as_ref().is_some_and(|spec| spec.restart_policy.as_deref() == Some("OnFailure"));
             if is_retried && self.health.termination.is_some() && !self.context.has_succeeded {
                 self.interrupted.add(observed.running());

@@ -61,8 +61,8 @@ pub(super) fn apply<'s>(
     Ok(())
 }
 
-/// The order of the object's items. As in kube-apiserver, one new item for each deleted one counts as an item at the end of the
-/// object's list. A renamed variable or init container therefore stays behind those that other clients have added.
+/// Returns the positions of the object's items. As in kube-apiserver, deleted items are dropped, and up to as many new ones are
+/// appended. A renamed variable or init container therefore stays behind those that other clients have added.
 fn server_order<'k>(before: &[Value], change: &[Value], key: Option<&'k str>) -> Places<'k> {
     let is_deletion = |item: &&Value| item.get(super::DIRECTIVE).is_some_and(|directive| directive == "delete");
     let deleted = Places::new(change.iter().filter(is_deletion), key);
