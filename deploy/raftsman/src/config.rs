@@ -25,7 +25,7 @@ use store_types::version;
 /// Default data directory of a server.
 pub(crate) const DATA_DIR: &str = "/var/lib/raftsman";
 pub(crate) const SECURE_PORT: u16 = 6443;
-const KUBELET_PORT: u16 = 10250;
+pub(crate) const KUBELET_PORT: u16 = 10250;
 /// etcd's port for peers.
 const PEER_PORT: u16 = 2380;
 const JOIN_PORT: u16 = 2390;

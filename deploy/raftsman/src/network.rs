@@ -1,6 +1,6 @@
 //! Starts and removes the network services of a real node. They read from the API server with the identity of the machine.
 
-use crate::config::{Component, Config, PodNetwork};
+use crate::config::{Component, Config, KUBELET_PORT, PodNetwork};
 use anyhow::{Context, Result, ensure};
 use api_client::isolation::{Enforcement, SandboxAddresses};
 use api_client::{Informer, InformerFactory, Key, Recorder, isolation};
@@ -135,11 +135,12 @@ pub(crate) async fn remove(has_own_containerd: bool) -> Result<()> {
 
 /// The ports of nodes that no Service may take over.
 pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
-    let fixed = [SSH_PORT, DHCP_CLIENT_PORT, node::pod_network::VXLAN_PORT];
+    let fixed = [SSH_PORT, DHCP_CLIENT_PORT, node::pod_network::VXLAN_PORT, KUBELET_PORT];
     let own = [config.secure_port, config.peer_port, config.join_port, config.node.port];
     let etcd_urls = config.etcd.iter().flat_map(|etcd| &etcd.urls);
-    let of_etcd = etcd_urls.filter_map(|url| url.parse::<http::Uri>().ok()?.port_u16());
-    own.into_iter().chain(fixed).chain(of_etcd).collect()
+    let peer_urls = config.initial_cluster.iter().map(|(_, url)| url).chain(&config.listen_peer_urls);
+    let of_urls = etcd_urls.chain(peer_urls).filter_map(|url| url.parse::<http::Uri>().ok()?.port_u16());
+    own.into_iter().chain(fixed).chain(of_urls).collect()
 }
 
 /// Waits for a process that holds the lock briefly, such as `deploy/down` or a node that is ending. Without a limit, this node would

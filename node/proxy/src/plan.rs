@@ -144,7 +144,7 @@ impl Planner<'_> {
             let external = is_local(&spec.external_traffic_policy).then_some(here);
             let public = Route { flow_only: besides(&anywhere), backends: anywhere, external, ..common };
             if let Some(node_port) = port_number(port.node_port) {
-                for ip in &node_ips {
+                for ip in node_ips.iter().filter(|ip| !self.is_reserved(**ip, node_port)) {
                     plan.add(*ip, node_port, protocol, Route { origin: Origin::NodePort, ..public.clone() })?;
                 }
             }
@@ -160,10 +160,11 @@ impl Planner<'_> {
         let port = port_number(spec.health_check_node_port)?;
         let origin = Origin::HealthCheck { service: Key::of(self.service), local_endpoints: ready_here.len() };
         let route = Route { origin, ..Route::default() };
-        node_ips.into_iter().try_for_each(|ip| plan.add(ip, port, Protocol::Tcp, route.clone()))
+        let mut free_ips = node_ips.into_iter().filter(|ip| !self.is_reserved(*ip, port));
+        free_ips.try_for_each(|ip| plan.add(ip, port, Protocol::Tcp, route.clone()))
     }
 
-    /// True if an external address could capture the cluster's own connections, after which the Service could not be deleted
+    /// True if an external address or a node port could capture the cluster's own connections, after which the Service could not be deleted
     /// (CVE-2020-8554). Any address may be that of a server. Well-known ports, such as that of SSH, have other uses, and are
     /// protected only on this node and on the known servers. Servers probe their virtual address at [`crate::CLOSED_PORT`].
     fn is_reserved(&self, ip: IpAddr, port: u16) -> bool {

@@ -100,7 +100,8 @@ pub(super) fn usable(node: &Node) -> Option<Usable> {
 }
 
 /// Returns each Service with the reason why it cannot have all its ports, if there is one. Reserved ports come first, then
-/// those in `granted`, those in a status, those of Ingresses, and those of the other Services by age. Replaces `granted`.
+/// those in `granted`, those in a status, those of Ingresses, the further ones of Services with a status, and those of the other
+/// Services by age. Replaces `granted`.
 pub(super) fn assign_ports(
     mut services: Vec<Arc<Service>>,
     reserved: &[u16],
@@ -125,10 +126,13 @@ pub(super) fn assign_ports(
     granted.of_ingresses = of_ingresses.iter().filter(|port| owners[&of_cluster(port).0].is_none()).copied().collect();
     owners.extend(reserved.iter().map(of_cluster));
     owners.extend(reserved.iter().map(|port| ((i32::from(*port), "UDP"), None)));
-    let mut outcomes = Vec::new();
-    for (position, service) in services.iter().enumerate() {
+    let mut conflicts = vec![None; services.len()];
+    // A status lacks the ports that are node ports of other Services. A pending Service must not get these from a new leader.
+    let (running, pending): (Vec<_>, Vec<_>) =
+        services.iter().enumerate().partition(|(_, service)| !published(service).is_empty());
+    for (position, service) in running.into_iter().chain(pending) {
         if ports(service).count() > PORTS_MAX {
-            outcomes.push((Arc::clone(service), Some(format!("A load balancer can have at most {PORTS_MAX} ports"))));
+            conflicts[position] = Some(format!("A load balancer can have at most {PORTS_MAX} ports"));
             continue;
         }
         let taken = ports(service).find(|port| owners.get(port).is_some_and(|owner| *owner != Some(position)));
@@ -136,15 +140,15 @@ pub(super) fn assign_ports(
             owners.extend(ports(service).map(|port| (port, Some(position))));
             granted.services.insert(service.metadata.uid.clone(), Arc::clone(service));
         }
-        let conflict = taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
-        outcomes.push((Arc::clone(service), conflict));
+        conflicts[position] =
+            taken.map(|(port, protocol)| format!("Port {port}/{protocol} of the nodes is already in use"));
     }
     if before.keys().any(|uid| !granted.services.contains_key(uid)) {
         // The other ports of a Service that now has a conflict are free. This repeats only once: all Services in `granted`
         // keep their ports.
         return assign_ports(services, reserved, of_ingresses, granted);
     }
-    outcomes
+    services.into_iter().zip(conflicts).collect()
 }
 
 /// The node ports of all Services, with the uids of their Services.

@@ -207,3 +207,18 @@ fn a_forged_status_takes_no_port_from_a_load_balancer_or_from_ingresses() {
     let outcomes = assign_ports(services, &[], &[443], &mut granted);
     assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), [false, false, true]);
 }
+
+/// The status lacks a port while it is the node port of another Service.
+#[test]
+fn a_new_leader_leaves_a_published_load_balancer_the_ports_that_its_status_lacks() {
+    let service = |age: u8, ports: Value, points: Value| {
+        let metadata = json!({"uid": age.to_string(), "creationTimestamp": format!("2026-01-01T00:00:0{age}Z")});
+        let status = json!({"loadBalancer": {"ingress": points}});
+        from_value(json!({"metadata": metadata, "spec": {"ports": ports}, "status": status})).unwrap()
+    };
+    let older = service(0, json!([{"port": 32400}]), json!([]));
+    let points = json!([{"ports": [{"port": 8443, "protocol": "TCP"}]}]);
+    let published = service(1, json!([{"port": 8443}, {"port": 32400}]), points);
+    let outcomes = assign_ports(vec![older, published], &[], &[], &mut Granted::default());
+    assert_eq!(Vec::from_iter(outcomes.iter().map(|(_, conflict)| conflict.is_none())), [false, true]);
+}

@@ -93,6 +93,15 @@ fn services_cannot_take_the_ports_of_etcd() {
     assert!(reserved.contains(&2379) && reserved.contains(&12379), "{reserved:?}");
 }
 
+#[test]
+fn services_cannot_take_the_ports_of_peer_urls_or_of_default_agents() {
+    let text = "name = 'a'\nkubelet-port = 10260\nlisten-peer-urls = 'https://0.0.0.0:7000'\n\
+        initial-cluster = 'a=https://192.0.2.1:7001,b=https://192.0.2.2:7002'";
+    let config = toml::from_str::<Settings>(text).expect("settings").resolve().expect("a configuration");
+    let reserved = crate::network::reserved_ports(&config);
+    assert!([7000, 7001, 7002, 10250].iter().all(|port| reserved.contains(port)), "{reserved:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_does_not_replace_a_lost_store_or_lost_keys() {
     let folder = tempfile::tempdir().expect("a folder");

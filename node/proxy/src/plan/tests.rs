@@ -98,6 +98,17 @@ fn external_addresses_cannot_take_the_ports_of_the_cluster() {
 }
 
 #[test]
+fn node_ports_cannot_take_the_ports_of_the_cluster() {
+    let spec = json!({"clusterIPs": ["10.96.0.5"], "healthCheckNodePort": 22,
+        "ports": [{"port": 80, "nodePort": 6443}, {"port": 81, "nodePort": 8080}]});
+    let node_addresses = vec!["192.0.2.1".parse().unwrap()];
+    let options = Options { node_addresses, reserved_ports: vec![22, 6443], ..Options::default() };
+    let routes = plan(&from_value(json!({"spec": spec})).unwrap(), &[], &options, None).routes;
+    let frontends: Vec<_> = routes.keys().map(|frontend| frontend.address.to_string()).collect();
+    assert_eq!(frontends, ["10.96.0.5:80", "10.96.0.5:81", "192.0.2.1:8080"]);
+}
+
+#[test]
 fn no_external_address_gets_the_port_that_servers_probe() {
     let spec = json!({"clusterIPs": ["10.96.0.5"], "externalIPs": ["192.0.2.9"], "ports": [{"port": 1}]});
     let routes = plan(&from_value(json!({"spec": spec})).unwrap(), &[], &Options::default(), None).routes;
