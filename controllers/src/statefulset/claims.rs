@@ -176,7 +176,12 @@ impl Claims {
             match api.replace(&own, &PostParams::default(), &claim).await {
                 // A new claim changes several times while it is bound.
                 Err(kube::Error::Api(status)) if status.code == 409 && !is_live => {
-                    (claim, is_live) = (api.get(&own).await?, true);
+                    let live = api.get(&own).await?;
+                    // A restored claim with this name must not be deleted together with the old pod.
+                    if live.metadata.uid != claim.metadata.uid {
+                        return Err(kube::Error::Api(status));
+                    }
+                    (claim, is_live) = (live, true);
                 }
                 outcome => return outcome.map(|written| self.writes.record(&Key::of(set), &written)),
             }

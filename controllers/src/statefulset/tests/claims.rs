@@ -142,3 +142,17 @@ async fn a_claim_does_not_get_an_owner_that_was_deleted_during_the_reconciliatio
         assert_eq!(server.get(CLAIM).unwrap()["metadata"]["ownerReferences"].is_array(), is_owned, "{live:?}");
     }
 }
+
+#[tokio::test]
+async fn a_claim_that_has_replaced_the_known_one_gets_no_owner() {
+    const CLAIM: &str = "/api/v1/namespaces/a/persistentvolumeclaims/data-db-3";
+    let set = set(json!({"persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}));
+    let with_uid = |uid: &str| json!({"metadata": {"name": "data-db-3", "namespace": "a", "uid": uid}});
+    let server = Server::with([(CLAIM, with_uid("old"))]);
+    let context = testing::context(&server.client());
+    context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+    server.put(CLAIM, with_uid("restored"));
+    let claims = Claims::new(server.client(), &context.informers.claims, testing::recorder());
+    assert!(claims.set_owners(&set, &pod("3 new")).await.is_err());
+    assert_eq!(server.get(CLAIM).unwrap()["metadata"]["ownerReferences"], Value::Null);
+}
