@@ -55,6 +55,12 @@ impl Registry {
         let mut edit = kind.store()?.edit(kind.scope(cx.namespace), name).await.map_err(fail)?;
         // The pod as it was when the write of its deletionTimestamp failed.
         let mut unmarked: Option<Arc<Stored>> = None;
+        // As in kube-apiserver, a retry does not delete a new namespace or definition with the same name.
+        let mut options = Cow::Borrowed(options);
+        if kind.strategy.has_content() && options.uid.is_none() {
+            edit.refresh().await.map_err(fail)?;
+            options.to_mut().uid = Some(edit.current().uid().to_owned());
+        }
         loop {
             let stored = self.show(cx.user, kind, Arc::clone(edit.current())).await?;
             // etcd can apply a write although it reports a full store. The node may then have removed the pod. A new pod with its
@@ -63,7 +69,7 @@ impl Registry {
                 return Ok(gone(kind, removed, None));
             }
             let (object, memory) = self.decode(cx, kind, &stored).await?;
-            let decision = consider(self, kind, cx, options, &stored, object).await;
+            let decision = consider(self, kind, cx, &options, &stored, object).await;
             if cx.dry_run || decision.is_err() {
                 // The result can be that of an old state.
                 if edit.refresh().await.map_err(fail)? {

@@ -411,6 +411,11 @@ pub trait Strategy: Send + Sync {
         false
     }
 
+    /// True if other objects are deleted with such an object: a namespace or a CustomResourceDefinition.
+    fn has_content(&self) -> bool {
+        false
+    }
+
     /// True if the start of a deletion increments `metadata.generation`. A namespace keeps its client's value.
     fn counts_deletion(&self) -> bool {
         true

@@ -109,6 +109,10 @@ impl Strategy for CustomResourceDefinition {
         meta::deletion_timestamp(object).is_none()
     }
 
+    fn has_content(&self) -> bool {
+        true
+    }
+
     fn counts_deletion(&self) -> bool {
         false
     }

@@ -202,6 +202,26 @@ async fn watchers_see_the_grace_period_of_a_forced_deletion() {
     }
 }
 
+#[tokio::test]
+async fn a_slow_deletion_does_not_move_on_to_the_successor_of_its_namespace() {
+    const PATH: &str = "/api/v1/namespaces/n";
+    let (server, backend) = (Server::start().await, super::webhooks::backend().await);
+    let namespace = json!({"metadata": {"name": "n"}});
+    server.post("/api/v1/namespaces", &namespace).await.expect(201);
+    server.hooks("validating", &[super::webhooks::hook(&backend, "allow", "namespaces")]).await;
+    // The request waits for the webhook, and continues only when it is polled again.
+    let mut slow = Box::pin(server.delete(PATH));
+    assert!(futures::poll!(&mut slow).is_pending());
+    // Further requests would wait for the connection that the slow one opens.
+    server.hooks("validating", &[]).await;
+    let mut finalized = server.delete(PATH).await.expect(200);
+    finalized["spec"]["finalizers"] = json!([]);
+    server.put(&format!("{PATH}/finalize"), &finalized).await.expect(200);
+    server.post("/api/v1/namespaces", &namespace).await.expect(201);
+    slow.await.expect(409);
+    assert_eq!(server.get(PATH).await.expect(200)["status"]["phase"], "Active");
+}
+
 /// A second attempt could find the successor of the pod.
 #[tokio::test]
 async fn a_forced_deletion_ends_if_the_outcome_of_its_mark_is_unknown() {

@@ -104,6 +104,10 @@ impl Strategy for Namespace {
         !list(&object["spec"], "finalizers").is_empty()
     }
 
+    fn has_content(&self) -> bool {
+        true
+    }
+
     fn counts_deletion(&self) -> bool {
         false
     }
