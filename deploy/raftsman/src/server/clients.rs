@@ -9,7 +9,7 @@ use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use http::header::USER_AGENT;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
@@ -17,7 +17,7 @@ use kube::client::retry::RetryPolicy;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tower::retry::RetryLayer;
+use tower::retry::{Policy, RetryLayer};
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt};
 
 const REQUEST: TaskKind = TaskKind { name: "local request", on_error: OnError::Log };
@@ -34,9 +34,31 @@ pub(super) fn client(api: &Handle, user: UserInfo, agent: &'static str) -> Clien
 }
 
 /// Repeats the requests that an overloaded server has rejected.
-pub(crate) fn retries() -> RetryLayer<RetryPolicy> {
+pub(crate) fn retries() -> RetryLayer<Retries> {
     let policy = RetryPolicy::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX, RETRIES_MAX, true);
-    RetryLayer::new(policy.expect("the shorter delay is not above the longer one"))
+    RetryLayer::new(Retries(policy.expect("the shorter delay is not above the longer one")))
+}
+
+/// kube's policy, except that a write is not repeated after a timeout. The server may have applied it, and a second attempt could
+/// then change a new object with the same name.
+#[derive(Clone)]
+pub(crate) struct Retries(RetryPolicy);
+
+impl<B> Policy<Request<Body>, Response<B>, BoxError> for Retries {
+    type Future = tokio::time::Sleep;
+
+    fn retry(
+        &mut self,
+        request: &mut Request<Body>,
+        result: &mut Result<Response<B>, BoxError>,
+    ) -> Option<Self::Future> {
+        let has_timed_out = result.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);
+        if has_timed_out && !request.method().is_safe() { None } else { self.0.retry(request, result) }
+    }
+
+    fn clone_request(&mut self, request: &Request<Body>) -> Option<Request<Body>> {
+        Policy::<_, Response<B>, _>::clone_request(&mut self.0, request)
+    }
 }
 
 /// Like [`client`], but writes, also repeated ones, fail once the fence is closed.
@@ -131,6 +153,20 @@ mod tests {
         leader::run(leases, Election { lease: "fence-test", identity: "a".to_owned() }, token.clone(), end_at_once)
             .await;
         fence.expect("a term")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_has_timed_out_is_not_repeated() {
+        for (method, code, wanted) in [("DELETE", 504, 1), ("POST", 504, 1), ("GET", 504, 11), ("DELETE", 429, 11)] {
+            let calls = std::cell::Cell::new(0);
+            let server = tower::service_fn(|_: Request<Body>| {
+                calls.set(calls.get() + 1);
+                std::future::ready(Response::builder().status(code).body(()).map_err(BoxError::from))
+            });
+            let request = Request::builder().method(method).body(Body::from(b"{}".to_vec())).expect("a request");
+            ServiceBuilder::new().layer(retries()).service(server).oneshot(request).await.expect("a response");
+            assert_eq!(calls.get(), wanted, "{method} {code}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
