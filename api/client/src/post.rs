@@ -13,9 +13,8 @@ use tower::BoxError;
 
 /// Initial size of the buffer for a body; enough for most events.
 const BODY_BYTES: usize = 1024;
-/// Statuses after which clients repeat a request.
-const RETRIED: [StatusCode; 3] =
-    [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
+/// Statuses after which clients repeat a write.
+const RETRIED: [StatusCode; 2] = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
 
 /// Sends a request to an API server in the same process, without retries. It may omit the body of a successful response.
 pub type Direct = dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Vec<u8>>, BoxError>> + Send + Sync;
@@ -131,6 +130,7 @@ mod tests {
         assert_eq!(post(201, "").await, (None, Vec::new()));
         assert_eq!(post(404, r#"{"kind":"Status","status":"Failure","code":404}"#).await, (Some(404), Vec::new()));
         assert_eq!(post(500, "no JSON").await, (Some(500), Vec::new()));
+        assert_eq!(post(504, "").await, (Some(504), Vec::new()));
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,7 +22,7 @@ const NO_SPACE: &str = "database space exceeded";
 /// and the next one lists the pods again.
 const RETRIES_MAX: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Time after the first error in which retries begin. Each attempt can take minutes, because the client also repeats timeouts.
+/// Time after the first error in which retries begin. Each attempt can take minutes, because the client has retries of its own.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Binds a pod to a node (`POST pods/NAME/binding`). Also succeeds if an earlier request has bound it to this node.

@@ -335,18 +335,18 @@ async fn rescale(api: &Api<DynamicObject>, name: &str, mut scale: Scale, desired
     let (current, mut attempts) = (replicas(&scale), 0);
     loop {
         scale.spec = Some(ScaleSpec { replicas: Some(desired) });
-        let conflict = match api.replace_scale(name, &PostParams::default(), &scale).await {
-            Err(kube::Error::Api(status)) if status.code == 409 => status,
+        let error = match api.replace_scale(name, &PostParams::default(), &scale).await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 409 | 504) => status,
             outcome => return outcome.map(drop),
         };
         attempts += 1;
         scale = api.get_scale(name).await?;
-        // The client repeats a write after a timeout, so the conflict can be with the first attempt.
+        // A write can be stored despite a timeout, and a conflict can be with such an earlier attempt.
         if replicas(&scale) == desired {
             return Ok(());
         }
         if replicas(&scale) != current || attempts == SCALE_ATTEMPTS_MAX {
-            return Err(kube::Error::Api(conflict));
+            return Err(kube::Error::Api(error));
         }
     }
 }

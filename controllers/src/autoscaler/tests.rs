@@ -285,12 +285,13 @@ async fn the_search_for_a_second_autoscaler_does_not_hold_the_thread() {
 #[tokio::test]
 async fn a_workload_is_scaled_to_zero_only_after_the_status_has_recorded_it() {
     for (status_code, scale_code, expected) in [
-        (200, 200, "version 1 at zero; scale; version 2 at zero"),
+        (200, 200, "version 1 at zero; scale; version 2 at zero, scaled"),
         (409, 200, "version 1 at zero; version 1"),
         (200, 403, "version 1 at zero; scale; version 2"),
         (200, 500, "version 1 at zero; scale; version 2 at zero"),
-        // The client has repeated a write that was stored after its timeout.
-        (200, 409, "version 1 at zero; scale; version 2 at zero"),
+        // The write was stored despite the error.
+        (200, 409, "version 1 at zero; scale; version 2 at zero, scaled"),
+        (200, 504, "version 1 at zero; scale; version 2 at zero, scaled"),
         (200, 429, "version 1 at zero; scale; version 2 at zero"),
     ] {
         let written = Arc::new(Mutex::new(Vec::new()));
@@ -305,7 +306,8 @@ async fn a_workload_is_scaled_to_zero_only_after_the_status_has_recorded_it() {
                         let is_at_zero = conditions.iter().any(|one| one["type"] == AT_ZERO && one["status"] == "True");
                         let version = std::mem::replace(&mut autoscaler["metadata"]["resourceVersion"], json!("2"));
                         let suffix = if is_at_zero { " at zero" } else { "" };
-                        log.lock().push(format!("version {}{suffix}", version.as_str().unwrap()));
+                        let scaled = if autoscaler["status"]["lastScaleTime"].is_string() { ", scaled" } else { "" };
+                        log.lock().push(format!("version {}{suffix}{scaled}", version.as_str().unwrap()));
                         (status_code, autoscaler)
                     }
                     Ok(scale) => {
