@@ -154,6 +154,12 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     if let Err(error) = pki.check_store_ca() {
         tracing::warn!("{error:#}");
     }
+    for port in crate::network::reserved_ports(config).iter().filter(|port| config.node_ports.contains(port)) {
+        tracing::warn!(
+            port,
+            "--service-node-port-range contains a port of the cluster; a node port with this number is not served"
+        );
+    }
     let member =
         store::start(store_config(config, &pki), &stages.store).await.map_err(|error| store_error(config, error))?;
     save_first_settings(config)?;
