@@ -294,6 +294,7 @@ impl ContainerSetup {
         let folder = volumes::pod_folder(&self.settings.root, uid(pod));
         let mut wanted = Vec::new();
         if !mounts.iter().any(|mount| mount.container_path == HOSTS_PATH) {
+            // Only pods in the host's network use this text, so an error must not keep the others from starting.
             let host = read_resolver_file(HOSTS_PATH).unwrap_or_default();
             let hostname = config::sandbox(pod, 0, String::new()).hostname;
             let hosts = network::hosts(pod, &hostname, &addresses.pod_ips, &self.settings, &host);
@@ -324,7 +325,7 @@ fn file_mount(path: &str, file: &Path) -> Mount {
 }
 
 /// Reads `/etc/hosts` or one of [`network::RESOLVER_FILES`]. A missing file counts as empty. Other errors are returned, because a pod
-/// would keep the incomplete settings until it ends.
+/// would keep incomplete DNS settings until it ends.
 fn read_resolver_file(path: &str) -> Result<String, String> {
     match fs::read(path) {
         // Comments can have another encoding.

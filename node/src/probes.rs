@@ -173,8 +173,8 @@ impl Probes {
         self.results.lock().get(&(container_id.to_owned(), ProbeKind::Readiness)).copied().flatten()
     }
 
-    /// Restores the probe results of a running container from its status after a restart of the agent: it stays ready, and
-    /// its startup probe does not run again. A container that this agent started has no status yet.
+    /// Restores the probe results of a running container from its status after a restart of the agent: it stays ready if its
+    /// pod is ready, and its startup probe does not run again. A container that this agent started has no status yet.
     fn restore(&self, pod: &Pod, status: &ContainerStatus, container: &Container, id: &str) {
         let mut results = self.results.lock();
         if container.startup_probe.is_some() && status.started == Some(true) {

@@ -264,7 +264,7 @@ fn mount_claim(
     if !is_read_only(volume) {
         source.allow_formatting();
     }
-    // As in the kubelet. The other pod could lose access to its files, or reject their new modes.
+    // As in the kubelet, skip the `fsGroup` if another pod uses the volume. That pod could lose access to its files, or reject their modes.
     let ownership = ownership.filter(|_| !users::has_other(root, uid, CLAIM, &source));
     claims::mount(&source, &volume_folder(root, uid, CLAIM, &volume.name), is_read_only(volume), ownership, abandoned)?;
     users::add(root, uid, &volume.name, &source, abandoned).map_err(|error| error.to_string())

@@ -41,8 +41,8 @@ impl Ownership {
     }
 
     /// Changes all files, and the top folder last, so that an interrupted change is repeated. As in the kubelet, a file that
-    /// cannot be changed does not keep the pod from starting, but a folder that cannot be read does. `id` names the volume, and is the
-    /// same for all of its pods.
+    /// cannot be changed does not keep the pod from starting. An error while listing a folder does, unless access was denied.
+    /// `id` names the volume, and is the same for all of its pods.
     pub(crate) fn apply(self, id: &str, volume: &Path, abandoned: &CancellationToken) -> io::Result<()> {
         let busy = || io::Error::other("earlier changes of the volume to an fsGroup are still in progress");
         let _turn = TURNS.take(id).ok_or_else(busy)?;

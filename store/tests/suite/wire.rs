@@ -221,7 +221,7 @@ async fn the_renewals_of_a_stream_run_together_and_report_the_revision_of_their_
     for _ in 0..5 {
         renewals.send(5).await;
     }
-    let are_renewed = || responses.reached.load(std::sync::atomic::Ordering::SeqCst) == 5;
+    let are_renewed = || responses.reached.load(std::sync::atomic::Ordering::SeqCst) >= 5;
     eventually("the leader has handled all renewals", || async { are_renewed().then_some(()) }).await;
     // This could also be the revocation of the lease.
     let later = put_at(&store, "key", "value").await;

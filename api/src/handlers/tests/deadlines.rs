@@ -137,4 +137,6 @@ async fn nothing_is_deleted_or_finalized_after_a_webhook_has_used_up_the_time() 
     let (path, finalize) = (format!("{MAPS}/m?timeout=1s"), "/api/v1/namespaces/default/finalize?timeout=1s");
     let (deleted, finalized) = tokio::join!(server.delete(&path), server.put(finalize, &namespace));
     assert_eq!((deleted.code, finalized.code), (504, 504));
+    server.get(&format!("{MAPS}/m")).await.expect(200);
+    assert_eq!(server.get("/api/v1/namespaces/default").await.expect(200)["spec"]["finalizers"], json!(["kubernetes"]));
 }

@@ -18,7 +18,7 @@ async fn a_policy_sees_the_grace_period_that_a_deletion_will_have() {
     server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
     server.delete(&format!("{PODS}/forced")).await.expect(422);
     server.delete(&format!("{PODS}/graceful")).await.expect(200);
-    // As in kube-apiserver. Otherwise a pod that has ended would keep its namespace from being deleted.
+    // As in kube-apiserver, a deletecollection shows only the requested period. Otherwise this policy would block namespace deletion.
     server.delete(PODS).await.expect(200);
 }
 

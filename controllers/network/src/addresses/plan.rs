@@ -100,8 +100,8 @@ pub(super) fn usable(node: &Node) -> Option<Usable> {
 }
 
 /// Returns each Service with the reason why it cannot have all its ports, if there is one. Reserved ports come first, then
-/// those in `granted`, those in a status, those of Ingresses, the further ones of Services with a status, and those of the other
-/// Services by age. Replaces `granted`.
+/// those in `granted`, those in a status, those of Ingresses, the unpublished ports of Services that have a status, and those of
+/// pending Services, oldest first. Replaces `granted`.
 pub(super) fn assign_ports(
     mut services: Vec<Arc<Service>>,
     reserved: &[u16],
@@ -127,7 +127,8 @@ pub(super) fn assign_ports(
     owners.extend(reserved.iter().map(of_cluster));
     owners.extend(reserved.iter().map(|port| ((i32::from(*port), "UDP"), None)));
     let mut conflicts = vec![None; services.len()];
-    // A status lacks the ports that are node ports of other Services. A pending Service must not get these from a new leader.
+    // Published load balancers go first: their status omits ports that are node ports of other Services, and a new leader must not
+    // give those to a pending Service.
     let (running, pending): (Vec<_>, Vec<_>) =
         services.iter().enumerate().partition(|(_, service)| !published(service).is_empty());
     for (position, service) in running.into_iter().chain(pending) {

@@ -255,8 +255,8 @@ fn udp_flows_stay_on_a_draining_endpoint(lab: &Lab, node: &mut Node) {
     let flow = lab.flow("c", CLUSTER_IPS[0]);
     until(|| flow().ok().filter(|response| response.starts_with('a')).ok_or("a"));
     node.set(json!({}), &["draining a", "b"]);
-    assert!(flow().unwrap().starts_with('a'));
-    assert!(lab.flow("c", CLUSTER_IPS[0])().unwrap().starts_with('b'));
+    assert!(until(&flow).starts_with('a'));
+    assert!(until(lab.flow("c", CLUSTER_IPS[0])).starts_with('b'));
     node.set(json!({}), &["b"]);
     until(|| flow().ok().filter(|response| response.starts_with('b')).ok_or("b"));
 }

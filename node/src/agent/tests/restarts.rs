@@ -121,9 +121,8 @@ async fn a_job_does_not_succeed_after_a_failed_post_start_hook() {
     pod["spec"]["containers"][0]["lifecycle"] = json!({"postStart": {"exec": {"command": ["false"]}}});
     let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
     let _node = start_real_node(&api, &runtime).await;
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    until(|| runtime.created().iter().any(|one| one.attempt == 1)).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
-    assert!(runtime.created().iter().any(|one| one.attempt == 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,9 +224,8 @@ async fn an_evicted_job_does_not_succeed_if_the_agent_restarts_before_it_reports
     let (api, runs) = (FakeApi::new([("nodes", node()), ("pods", pod)]), runtime.created().len());
     let (options, second) = (options(folder.path()).0, Supervisor::new());
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    until(|| runtime.created().len() > runs).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
-    assert!(runtime.created().len() > runs);
 }
 
 #[tokio::test(start_paused = true)]

@@ -105,7 +105,7 @@ impl Worker {
             }
             return self.stop(pod, observed, &running).await;
         }
-        // Before the final phase is reported, which lets the successor of the pod start. `Shared::release` repeats it.
+        // Release local volumes before reporting the final phase, because the pod's successor can start then. `Shared::release` retries.
         if let Some(real) = &self.shared.options.real
             && let Err(error) = users::release(&real.root, uid(pod)).await
         {

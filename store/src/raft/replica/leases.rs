@@ -60,7 +60,7 @@ impl Replica {
             if let Some(reply) = reply {
                 return Ok(reply);
             }
-            // Leading, but the deadlines are not set up yet, or the lease is being revoked.
+            // Leading, but the deadlines are not set up yet, or the lease is being granted or revoked.
             if !self.leadership.is_leader() || Instant::now() >= deadline {
                 return Err(Error::NOT_LEADER);
             }
