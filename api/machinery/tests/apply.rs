@@ -124,18 +124,16 @@ fn an_empty_map_that_is_not_stored_is_added_by_each_apply() {
     }
 }
 
-/// As in kube-apiserver 1.34, the manager that created the list owns it until the second apply without items.
+/// As in Kubernetes 1.36. In 1.34, the manager that created the list owns it until the second apply without items.
 #[test]
-fn an_empty_list_that_is_not_stored_is_added_by_each_apply() {
+fn the_creator_of_a_list_loses_it_when_an_apply_empties_it() {
     let config =
         |finalizers: &[&str]| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"finalizers": finalizers}});
     let mut live = updated(None, "creator", config(&["a"]));
     live = applied(Some(&live), "one", &config(&["b"]));
     live = updated(Some(&live), "two", config(&["b"]));
-    for is_owned in [true, false] {
-        live = applied(Some(&live), "one", &config(&[]));
-        assert_eq!(live["metadata"]["managedFields"].to_string().contains("f:finalizers"), is_owned, "{live}");
-    }
+    assert!(live["metadata"]["managedFields"].to_string().contains("creator"), "{live}");
+    assert_eq!(applied(Some(&live), "one", &config(&[]))["metadata"], json!({}));
 }
 
 proptest! {
