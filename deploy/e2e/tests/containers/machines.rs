@@ -217,7 +217,7 @@ impl Machines {
     fn agents_follow_a_new_ca(&self) -> Result<()> {
         self.first.shell(&raftsman(&self.first, "certificate rotate-ca")?)?;
         for agent in [&self.near, &self.far] {
-            let certificate = "sed '1d; /END/,$d' $file | base64 -d";
+            let certificate = "sed '1d; /^-----END/,$d' $file | base64 -d";
             let folder = agent.path("data/agent").display().to_string();
             agent.until(
                 &format!("for file in {folder}/*.pem; do {certificate} | grep -ac raftsman-ca@; done"),
