@@ -1,7 +1,7 @@
 //! Keeps the objects of one kind current in memory and reports their changes (client-go: shared informers).
 //!
 //! A process has one informer per kind ([`InformerFactory`]), which all controllers and the scheduler use: each event is
-//! decoded once, and each object is in memory once. Only during a further list are changed objects held twice.
+//! decoded once, and each object is in memory once. While an informer lists again, changed objects are held twice.
 
 mod decode;
 mod factory;

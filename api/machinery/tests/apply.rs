@@ -155,7 +155,7 @@ proptest! {
             prop_assert!(contains(&object, &config), "{object} lacks fields of {config}");
             let mut expected = object.clone();
             let mut again = applied(Some(&object), manager, &config);
-            // See the two tests of empty maps and lists above: other managers may lose fields, and only once.
+            // See `an_empty_map_that_is_not_stored_is_added_by_each_apply`: other managers may lose fields, and only once.
             if live.as_ref().is_some_and(|live| has_lost_collection(live, &object)) {
                 let (before, after) = (owned_fields(&object), owned_fields(&again));
                 let own_prefix = format!("{manager}/Apply/");

@@ -212,7 +212,7 @@ async fn a_slow_deletion_does_not_move_on_to_the_successor_of_its_namespace() {
     // The request waits for the webhook, and continues only when it is polled again.
     let mut slow = Box::pin(server.delete(PATH));
     assert!(futures::poll!(&mut slow).is_pending());
-    // Further requests would wait for the connection that the slow one opens.
+    // Remove the webhook. Otherwise the next requests would wait for the connection that the slow one is opening.
     server.hooks("validating", &[]).await;
     let mut finalized = server.delete(PATH).await.expect(200);
     finalized["spec"]["finalizers"] = json!([]);

@@ -129,9 +129,9 @@ pub(super) fn assign_ports(
     let mut conflicts = vec![None; services.len()];
     // Published load balancers go first: their status omits ports that are node ports of other Services, and a new leader must not
     // give those to a pending Service.
-    let (running, pending): (Vec<_>, Vec<_>) =
+    let (with_status, pending): (Vec<_>, Vec<_>) =
         services.iter().enumerate().partition(|(_, service)| !published(service).is_empty());
-    for (position, service) in running.into_iter().chain(pending) {
+    for (position, service) in with_status.into_iter().chain(pending) {
         if ports(service).count() > PORTS_MAX {
             conflicts[position] = Some(format!("A load balancer can have at most {PORTS_MAX} ports"));
             continue;

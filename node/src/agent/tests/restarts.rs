@@ -122,6 +122,8 @@ async fn a_job_does_not_succeed_after_a_failed_post_start_hook() {
     let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
     let _node = start_real_node(&api, &runtime).await;
     until(|| runtime.created().iter().any(|one| one.attempt == 1)).await;
+    // A wrong status could also be written after the restart.
+    tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
 }
 
@@ -225,6 +227,8 @@ async fn an_evicted_job_does_not_succeed_if_the_agent_restarts_before_it_reports
     let (options, second) = (options(folder.path()).0, Supervisor::new());
     start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &second).await.unwrap();
     until(|| runtime.created().len() > runs).await;
+    // A wrong status could also be written after the restart.
+    tokio::time::sleep(Duration::from_secs(60)).await;
     assert!(api.writes().iter().all(|write| write.body["status"]["phase"] != "Succeeded"));
 }
 
