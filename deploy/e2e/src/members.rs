@@ -53,6 +53,16 @@ pub enum Groups {
     OneEach { first: u32 },
 }
 
+impl Groups {
+    /// Sets the group for the process of member `index`.
+    pub(crate) fn apply(self, command: &mut Command, index: usize) -> Result<()> {
+        if let Self::OneEach { first } = self {
+            command.gid(first + u32::try_from(index).context("too many members")?);
+        }
+        Ok(())
+    }
+}
+
 #[derive(Debug)]
 struct Member {
     name: String,
@@ -206,9 +216,7 @@ impl Members {
             return Ok(());
         }
         let mut command = command(&self.release, &self.members[index], self.folder.path(), &self.initial_cluster);
-        if let Groups::OneEach { first } = self.groups {
-            command.gid(first + u32::try_from(index).context("too many members")?);
-        }
+        self.groups.apply(&mut command, index)?;
         let member = &mut self.members[index];
         member.process = Some(Process::start(command, &self.folder.path().join(format!("{}.log", member.name)))?);
         Ok(())
@@ -248,14 +256,9 @@ impl Members {
         self.members[index].process.take().map_or(Ok(()), |mut process| process.kill())
     }
 
-    /// Kills all members at the same moment, as a power failure would.
-    ///
-    /// # Errors
-    /// A process cannot be killed.
-    pub fn kill_all(&mut self) -> Result<()> {
-        let mut processes: Vec<_> = self.members.iter_mut().filter_map(|member| member.process.take()).collect();
-        processes.iter_mut().try_for_each(Process::begin_kill)?;
-        processes.iter_mut().try_for_each(Process::kill)
+    /// The process of a member; `None` while it is down.
+    pub fn process_mut(&mut self, index: usize) -> &mut Option<Process> {
+        &mut self.members[index].process
     }
 
     /// Checks that all members that were started are running. The error contains the end of the log.

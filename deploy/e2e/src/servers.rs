@@ -1,5 +1,6 @@
 //! Runs several `raftsman server` processes as one cluster with a replicated store and a common CA.
 
+use crate::members::Groups;
 use crate::server::{client_of, free_port, until};
 use crate::{Process, binary};
 use anyhow::{Context, Result, ensure};
@@ -19,6 +20,7 @@ pub struct Servers {
     servers: Vec<One>,
     folder: TempDir,
     initial_cluster: String,
+    groups: Groups,
 }
 
 #[derive(Debug)]
@@ -74,7 +76,7 @@ impl Servers {
             copy_files(&keys, &server.data(folder.path()).join("pki"))?;
         }
         let pairs: Vec<String> = servers.iter().map(|server| format!("{}={}", server.name, server.peer_url)).collect();
-        Ok(Self { servers, folder, initial_cluster: pairs.join(",") })
+        Ok(Self { servers, folder, initial_cluster: pairs.join(","), groups: Groups::Inherited })
     }
 
     /// One server without settings for others, which can join later.
@@ -87,9 +89,16 @@ impl Servers {
             .prefix("raftsman-e2e")
             .tempdir()
             .context("failed to create a temporary directory")?;
-        let mut servers = Self { servers: Vec::new(), folder, initial_cluster: String::new() };
+        let mut servers =
+            Self { servers: Vec::new(), folder, initial_cluster: String::new(), groups: Groups::Inherited };
         servers.push("", None)?;
         Ok(servers)
+    }
+
+    /// Sets the groups of the processes that are started later.
+    #[must_use]
+    pub fn in_groups(self, groups: Groups) -> Self {
+        Self { groups, ..self }
     }
 
     fn push(&mut self, join: &str, token: Option<String>) -> Result<usize> {
@@ -155,6 +164,7 @@ impl Servers {
         }
         command.args(&server.flags).envs(server.token.iter().map(|token| ("RAFTSMAN_TOKEN", token)));
         command.args(["--hollow-nodes", &server.hollow_nodes.to_string()]);
+        self.groups.apply(&mut command, index)?;
         let log = self.folder.path().join(format!("{}.log", server.name));
         server.process = Some(Process::start(command, &log)?);
         Ok(())
@@ -178,6 +188,40 @@ impl Servers {
         std::fs::remove_file(self.kubeconfig(index)).context("failed to delete the kubeconfig")?;
         let store = self.servers[index].data(self.folder.path()).join("store");
         std::fs::remove_dir_all(&store).with_context(|| format!("failed to delete {store:?}"))
+    }
+
+    /// Replaces the data directories of all servers, which must be down, by a backup.
+    ///
+    /// # Errors
+    /// A directory cannot be deleted, or the restore fails.
+    pub fn restore(&self, backup: &str) -> Result<()> {
+        let mut restore_id: Option<String> = None;
+        for (index, server) in self.servers.iter().enumerate() {
+            std::fs::remove_dir_all(self.data_dir(index))?;
+            let mut arguments =
+                vec!["restore", backup, "--name", &server.name, "--initial-cluster", &self.initial_cluster];
+            arguments.extend(restore_id.iter().flat_map(|id| ["--restore-id", id]));
+            let printed = self.run(index, &arguments)?;
+            let id = printed.split_whitespace().skip_while(|word| *word != "--restore-id").nth(1);
+            restore_id = restore_id.or(id.map(str::to_owned));
+        }
+        Ok(())
+    }
+
+    /// The process of a server; `None` while it is down.
+    pub fn process_mut(&mut self, index: usize) -> &mut Option<Process> {
+        &mut self.servers[index].process
+    }
+
+    /// The ports of the peer URLs of prepared servers, by index.
+    pub fn peer_ports(&self) -> Vec<u16> {
+        self.servers.iter().filter_map(|server| server.peer_url.rsplit(':').next()?.parse().ok()).collect()
+    }
+
+    /// Keeps data directories and logs after the test, for debugging. Returns their folder.
+    pub fn keep_files(&mut self) -> &Path {
+        self.folder.disable_cleanup(true);
+        self.folder.path()
     }
 
     /// Waits until a server ends without a signal, and returns the end of its log.
@@ -229,7 +273,8 @@ impl Servers {
         self.servers.iter().position(|server| server.name == name).with_context(|| format!("no server {name:?}"))
     }
 
-    fn kubeconfig(&self, index: usize) -> PathBuf {
+    /// The kubeconfig of the administrator, for one server.
+    pub fn kubeconfig(&self, index: usize) -> PathBuf {
         self.data_dir(index).join("admin.kubeconfig")
     }
 }

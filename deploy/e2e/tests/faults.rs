@@ -9,10 +9,14 @@
 
 #[path = "faults/backup.rs"]
 mod backup;
+#[path = "faults/cluster.rs"]
+mod cluster;
 #[path = "faults/fault.rs"]
 mod fault;
 #[path = "faults/history.rs"]
 mod history;
+#[path = "faults/informers.rs"]
+mod informers;
 #[path = "faults/load.rs"]
 mod load;
 #[path = "faults/network.rs"]
@@ -56,6 +60,13 @@ fn setting<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &st
         Ok(text) => text.parse().with_context(|| format!("{name} is not a number")),
         Err(_) => Ok(default),
     }
+}
+
+fn duration_and_seed() -> Result<(Duration, u64)> {
+    let duration = Duration::from_secs(setting("RAFTSMAN_FAULTS_SECONDS", SECONDS_DEFAULT)?);
+    let seed = setting("RAFTSMAN_FAULTS_SEED", rand::random())?;
+    println!("RAFTSMAN_FAULTS_SEED={seed}");
+    Ok((duration, seed))
 }
 
 async fn until_all_acknowledge(members: &mut Members, progress: &Progress) -> Result<()> {
@@ -172,9 +183,7 @@ fn report(faults: &Injector, records: &[Record], elapsed: Duration, revision: i6
 // proves: ST-20
 #[test]
 fn no_acknowledged_write_is_lost_or_applied_twice_under_faults() -> Result<()> {
-    let duration = Duration::from_secs(setting("RAFTSMAN_FAULTS_SECONDS", SECONDS_DEFAULT)?);
-    let seed = setting("RAFTSMAN_FAULTS_SEED", rand::random())?;
-    println!("RAFTSMAN_FAULTS_SEED={seed}");
+    let (duration, seed) = duration_and_seed()?;
     let outcome = {
         let network = Network::create()?;
         network.block_on(async {

@@ -1,8 +1,8 @@
 //! Faults of processes and network, drawn from a seed.
 
+use super::cluster::Cluster;
 use super::network::{Cut, Network};
 use anyhow::{Result, ensure};
-use e2e::Members;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -83,7 +83,7 @@ impl Injector {
     }
 
     /// Fails if a cut drops no packets: the test would pass without any partition.
-    pub(crate) async fn check(members: &Members, network: &Network) -> Result<()> {
+    pub(crate) async fn check(members: &impl Cluster, network: &Network) -> Result<()> {
         let ports = members.peer_ports();
         network.apply(&ports, (0..MEMBERS).map(|index| Cut::Between(index, (index + 1) % MEMBERS)))?;
         let started = Instant::now();
@@ -118,15 +118,15 @@ impl Injector {
     }
 
     /// One or two overlapping faults and some calm, after which all members run and reach each other.
-    pub(crate) async fn round(&mut self, members: &mut Members, network: &Network) -> Result<()> {
+    pub(crate) async fn round(&mut self, members: &mut impl Cluster, network: &Network) -> Result<()> {
         let leader = members.leader().await?;
         for (fault, lasts) in self.choose(leader) {
             println!("{:>8.1?} {fault:?} begins, the leader was {leader}", self.started.elapsed());
             self.active.push(fault);
             match fault {
-                Fault::Kill(index) => members.kill(index)?,
-                Fault::KillAll => members.kill_all()?,
-                Fault::Pause(index) => members.pause(index)?,
+                Fault::Kill(index) => members.kill_together([index])?,
+                Fault::KillAll => members.kill_together(0..MEMBERS)?,
+                Fault::Pause(index) => members.signal(index, "STOP")?,
                 Fault::Partition(_) => self.cut(members, network)?,
             }
             *self.counts.entry(fault.kind()).or_default() += 1;
@@ -136,9 +136,9 @@ impl Injector {
             let fault = self.active.remove(0);
             println!("{:>8.1?} {fault:?} ends", self.started.elapsed());
             match fault {
-                Fault::Kill(index) => members.restart(index)?,
-                Fault::KillAll => (0..MEMBERS).try_for_each(|index| members.restart(index))?,
-                Fault::Pause(index) => members.resume(index)?,
+                Fault::Kill(index) => members.start_if_down(index)?,
+                Fault::KillAll => (0..MEMBERS).try_for_each(|index| members.start_if_down(index))?,
+                Fault::Pause(index) => members.signal(index, "CONT")?,
                 Fault::Partition(_) => self.cut(members, network)?,
             }
             let milliseconds = self.random.random_range(CALM_MILLISECONDS);
@@ -147,7 +147,7 @@ impl Injector {
         Ok(())
     }
 
-    fn cut(&self, members: &Members, network: &Network) -> Result<()> {
+    fn cut(&self, members: &impl Cluster, network: &Network) -> Result<()> {
         let cuts = self.active.iter().filter_map(|fault| match fault {
             Fault::Partition(cut) => Some(*cut),
             _ => None,

@@ -35,7 +35,7 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn create() -> Result<Self> {
-        let network = Self { name: format!("raftsman-faults-{}", std::process::id()) };
+        let network = Self { name: format!("raftsman-faults-{}-{:08x}", std::process::id(), rand::random::<u32>()) };
         run(Command::new("ip").args(["netns", "add", &network.name]), "")?;
         run(Command::new("ip").args(["-n", &network.name, "link", "set", "lo", "up"]), "")?;
         Ok(network)
