@@ -376,7 +376,8 @@ impl Store for LocalStore {
     }
 
     fn has_lost_leader(&self) -> bool {
-        self.replica.leadership().has_lost_leader()
+        // A suspended member still follows the leader, but serves no events.
+        self.replica.leadership().has_lost_leader() || self.replica.state().is_suspended()
     }
 
     async fn status(&self, _request: pb::StatusRequest) -> Result<pb::StatusResponse> {

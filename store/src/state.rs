@@ -63,6 +63,8 @@ pub(crate) struct State {
     alarmed: AtomicBool,
     /// Set from the detection of damage until the member has resumed with another database.
     suspended: watch::Sender<Option<Suspension>>,
+    /// Number of suspensions since the start.
+    suspensions: AtomicU64,
     /// Cancelled by [`Self::abandon`].
     abandoned: CancellationToken,
 }
@@ -166,6 +168,7 @@ impl State {
             watch_progress_notify_interval,
             running: AtomicBool::new(false),
             suspended: watch::Sender::new(suspended),
+            suspensions: AtomicU64::new(0),
             abandoned: CancellationToken::new(),
             commit_seconds,
         })
@@ -197,12 +200,22 @@ impl State {
     /// Records in memory that the database is damaged: nothing may be read from it. Returns false if the state was suspended already.
     pub(crate) fn suspend(&self) -> bool {
         let generation = self.generation().number();
-        self.suspended.send_if_modified(|suspension| {
+        let is_new = self.suspended.send_if_modified(|suspension| {
             let is_new = suspension.is_none();
             *suspension =
                 suspension.or(Some(Suspension { generation, mark: Mark::NotRequested, is_failure_reported: false }));
             is_new
-        })
+        });
+        if is_new {
+            self.suspensions.fetch_add(1, Ordering::SeqCst);
+            self.hub.wake_all();
+        }
+        is_new
+    }
+
+    /// Number of suspensions since the start. Rows that were read before it changed may be wrong.
+    pub(crate) fn suspensions(&self) -> u64 {
+        self.suspensions.load(Ordering::SeqCst)
     }
 
     /// Returns the damaged database to the caller that must mark it, unless it is marked, is being marked, or was replaced.
@@ -254,6 +267,7 @@ impl State {
     }
 
     /// Waits while the database is known to be damaged.
+    #[cfg(test)]
     pub(crate) async fn wait_intact(&self) {
         // The sender lives in self: the wait cannot fail.
         let _ = self.suspended.subscribe().wait_for(Option::is_none).await;

@@ -74,6 +74,8 @@ struct Inner {
     revision: i64,
     /// Revision of the last change. The objects are the same at all revisions from this one to `revision`.
     last_change: i64,
+    /// See [`Cache::expire_before`].
+    history_start: i64,
     age: age::Age,
     objects: Objects,
     /// Size of `objects` in the total of all caches. A suspended cache keeps its share, because its objects will return.
@@ -126,6 +128,7 @@ impl Cache {
             epoch: 0,
             revision: 0,
             last_change: 0,
+            history_start: 0,
             age: age::Age::new(),
             objects: Objects::new(fields),
             share,
@@ -317,6 +320,8 @@ impl Cache {
         {
             let mut inner = self.inner.lock();
             inner.restart(revision, self.resource.indexed_fields, &mut wakers);
+            // Clients that list these objects may watch all later changes.
+            inner.history_start = inner.history_start.min(revision + 1);
             for object in objects {
                 inner.objects.put(object);
             }
@@ -334,6 +339,17 @@ impl Cache {
         let mut wakers = Vec::new();
         self.inner.lock().restart(0, self.resource.indexed_fields, &mut wakers);
         self.publish(0, wakers);
+    }
+
+    /// Keeps watchers from reading revisions before this one from the store's history. After the repair of a damaged database, the
+    /// store has them again, but the clients may have wrong objects.
+    pub(crate) fn expire_before(&self, revision: i64) {
+        self.inner.lock().history_start = revision;
+    }
+
+    /// The first revision that watchers may read from the store's history.
+    pub(crate) fn history_start(&self) -> i64 {
+        self.inner.lock().history_start
     }
 
     /// As [`Self::suspend`], after the feed has read an object that it cannot decrypt or decode.

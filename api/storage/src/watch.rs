@@ -520,6 +520,10 @@ impl Source {
             if self.forbids_history {
                 return Opening::failed(StorageError::WatchExpired { requested: revision, oldest: cache.revision() });
             }
+            let oldest = cache.history_start();
+            if revision.saturating_add(1) < oldest {
+                return Opening::failed(StorageError::WatchExpired { requested: revision, oldest });
+            }
             cache.metrics.history_watches.inc();
         }
         Opening::new(&self.hub, self.scope.range.clone(), revision, false)

@@ -163,14 +163,16 @@ impl Hub {
         let next = inner.announced + 1;
         inner.clear_history();
         inner.announced = revision;
-        let mut subscriptions: Vec<_> = inner.subscriptions().collect();
-        subscriptions.sort_unstable_by_key(|subscription| subscription.number);
-        for subscription in subscriptions {
-            if !planted(Bug::SkipAfterSnapshot) && subscription.mark(next) {
-                subscription.group.wake();
-            }
+        if !planted(Bug::SkipAfterSnapshot) {
+            inner.mark_all(next);
         }
         inner.waiting.drain(..).for_each(|(_, group)| group.wake());
+    }
+
+    /// Makes each watcher take a step, although it may have nothing to read.
+    pub(crate) fn wake_all(&self) {
+        let inner = self.inner.lock();
+        inner.mark_all(inner.announced + 1);
     }
 
     /// Number of watchers, and of those that have something to read.
@@ -307,6 +309,17 @@ impl Inner {
         for subscription in behind {
             self.remove(&subscription);
             self.behind.insert(subscription.number, subscription);
+        }
+    }
+
+    /// Notes that `revision` may match each subscription, and wakes their owners in a deterministic order.
+    fn mark_all(&self, revision: i64) {
+        let mut subscriptions: Vec<_> = self.subscriptions().collect();
+        subscriptions.sort_unstable_by_key(|subscription| subscription.number);
+        for subscription in subscriptions {
+            if subscription.mark(revision) {
+                subscription.group.wake();
+            }
         }
     }
 

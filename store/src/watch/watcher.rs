@@ -45,6 +45,8 @@ pub(crate) struct Watcher {
     filters: Filters,
     with_previous: bool,
     canceled: bool,
+    /// [`State::suspensions`] when the watcher was opened.
+    suspensions: u64,
 }
 
 /// The matching changes of one revision.
@@ -60,7 +62,7 @@ pub(crate) enum Step {
     Selected(Vec<Selected>),
     /// Everything up to the announced revision was delivered.
     AtEnd,
-    /// The next revisions are compacted. Contains the first revision that can still be watched.
+    /// The next revisions are compacted, or the database was found damaged. Contains the first revision that can still be watched.
     Compacted(i64),
 }
 
@@ -101,6 +103,7 @@ impl Watcher {
             false => request.key.clone(),
         };
         let range = KeyRange::new(key, request.range_end.clone());
+        let suspensions = state.suspensions();
         let (subscription, announced) = state.hub().register(range, tag, group);
         // A write can be acknowledged before it is announced: "now" includes it.
         let now = state.revision().max(announced);
@@ -117,6 +120,7 @@ impl Watcher {
             filters: Filters::new(&request.filters),
             with_previous: request.prev_kv,
             canceled: false,
+            suspensions,
         };
         (watcher, now)
     }
@@ -149,8 +153,10 @@ impl Watcher {
             self.hub().wait_to_scan().await;
             self.skipped = 0;
         }
-        if self.state.is_suspended() {
-            self.state.wait_intact().await;
+        // The client may have read wrong rows. Only the error for a compaction makes clients of etcd read their keys again.
+        if self.state.is_suspended() || self.state.suspensions() != self.suspensions {
+            self.canceled = true;
+            return Ok(Step::Compacted(self.next.max(self.state.revision() + 1).saturating_add(1)));
         }
         if self.at_end {
             match self.subscription.pending() {

@@ -31,8 +31,9 @@ const BATCHES_MAX: usize = 64;
 enum End {
     /// The connection broke; resume after the last applied revision.
     Broken,
-    /// The store has compacted the next revision; list again.
-    Compacted,
+    /// The store has compacted the next revision, or has found its database damaged; list again. Contains the first revision that can
+    /// be watched.
+    Compacted(i64),
 }
 
 /// Fills the cache and follows the store until the future is dropped.
@@ -58,8 +59,9 @@ pub(crate) async fn run(cache: Arc<Cache>, store: Arc<dyn Store>, progress: Arc<
         };
         match followed {
             Ok(End::Broken) => {}
-            Ok(End::Compacted) => {
+            Ok(End::Compacted(revision)) => {
                 tracing::warn!(resource = %cache.resource.qualified_name(), "the watch cache's revision is compacted, listing again");
+                cache.expire_before(revision);
                 cache.suspend();
                 filled = false;
             }
@@ -132,7 +134,9 @@ fn apply_ready(cache: &Cache, handle: &mut WatchHandle, first: WatchEvent) -> Re
             // A progress mark covers the events before it. Later batches carry their own revisions.
             WatchEvent::Progress { revision } => progress = revision,
             WatchEvent::Events { events, .. } => batches.push(events),
-            WatchEvent::Canceled { compact_revision, .. } if compact_revision > 0 => end = Some(End::Compacted),
+            WatchEvent::Canceled { compact_revision, .. } if compact_revision > 0 => {
+                end = Some(End::Compacted(compact_revision))
+            }
             WatchEvent::Canceled { reason, .. } => {
                 tracing::warn!(reason = %String::from_utf8_lossy(&reason), "the store canceled a watch; retrying");
                 end = Some(End::Broken);

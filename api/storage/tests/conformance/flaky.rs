@@ -3,8 +3,9 @@
 use async_trait::async_trait;
 use futures::StreamExt;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use store_client::{Error, MemoryStore, Result, Store, WatchHandle};
+use store_client::{Error, MemoryStore, Result, Store, WatchEvent, WatchHandle};
 use store_types::etcdserverpb as pb;
 use tokio::sync::watch;
 
@@ -12,6 +13,8 @@ pub(crate) struct Flaky {
     inner: MemoryStore,
     /// Watches that were opened in an earlier generation end.
     generation: watch::Sender<u64>,
+    /// The last event of the next watch that ends.
+    last_event: Arc<Mutex<Option<WatchEvent>>>,
     reject_watches: AtomicBool,
     ranges: AtomicU64,
     is_slow: AtomicBool,
@@ -25,6 +28,7 @@ impl Default for Flaky {
         Self {
             inner: MemoryStore::new(),
             generation: watch::Sender::new(0),
+            last_event: Arc::default(),
             reject_watches: AtomicBool::new(false),
             ranges: AtomicU64::new(0),
             is_paused: AtomicBool::new(false),
@@ -38,6 +42,12 @@ impl Default for Flaky {
 impl Flaky {
     pub(crate) fn cut_watches(&self) {
         self.generation.send_modify(|generation| *generation += 1);
+    }
+
+    /// Cancels the only watch as compacted, but keeps the history, as a member with a damaged database does.
+    pub(crate) fn cancel_watch(&self, compact_revision: i64) {
+        *self.last_event.lock() = Some(WatchEvent::Canceled { compact_revision, reason: Default::default() });
+        self.cut_watches();
     }
 
     /// Makes new watches fail, or work again.
@@ -114,7 +124,9 @@ impl Store for Flaky {
         let cut = async move {
             let _ = generation.changed().await;
         };
-        Ok(WatchHandle::new(handle.take_until(Box::pin(cut)), move || progress()))
+        let last_event = Arc::clone(&self.last_event);
+        let last = futures::stream::poll_fn(move |_| last_event.lock().take().into());
+        Ok(WatchHandle::new(handle.take_until(Box::pin(cut)).chain(last), move || progress()))
     }
     async fn lease_grant(&self, request: pb::LeaseGrantRequest) -> Result<pb::LeaseGrantResponse> {
         self.delay().await;

@@ -94,6 +94,22 @@ async fn progress_is_not_requested_after_a_failover_to_an_old_etcd() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn watches_expire_with_the_feed_even_if_the_store_has_their_history() {
+    let fixture = Fixture::cached();
+    let created = fixture.create("a").await.resource_version();
+    fixture.pods.catch_up().await.unwrap();
+    let running = fixture.watch(WatchStart::From(created)).await;
+    fixture.flaky.cancel_watch(created + 2);
+    fixture.create("b").await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    for mut watch in [running, fixture.watch(WatchStart::From(created)).await] {
+        assert_eq!(next(&mut watch).await.kind(), EventKind::Error);
+    }
+    let listed = fixture.list(ListOptions::default()).await.unwrap().revision;
+    assert_silent(&mut fixture.watch(WatchStart::From(listed)).await).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cache_of_a_paused_member_serves_no_reads() {
     let fixture = Fixture::cached();
     fixture.create("a").await;

@@ -165,7 +165,9 @@ mod tests {
     use crate::raft::records::SnapshotMetaRecord;
     use crate::raft::snapshot::Message;
     use crate::raft::{Replica, codec};
+    use futures::StreamExt;
     use std::sync::Arc;
+    use store_client::WatchEvent;
 
     async fn start(folder: &Path) -> crate::Member {
         let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder) };
@@ -213,6 +215,33 @@ mod tests {
         replica.suspend_until_restart();
         assert_eq!(replica.propose_as_leader(Operation::Noop).await.err(), Some(Error::NOT_LEADER));
         assert_eq!(replica.leadership().ready_term(), None);
+        member.shut_down().await;
+    }
+
+    /// The client of the watch may have read wrong rows.
+    #[tokio::test]
+    async fn a_suspension_cancels_a_quiet_watch_as_compacted() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        let mut watch = member.client().watch(Default::default()).await.unwrap();
+        let Some(WatchEvent::Created { revision }) = watch.next().await else { panic!("the watch was not created") };
+        let suspend = async {
+            tokio::task::yield_now().await;
+            member.local_store().replica().suspend_until_restart();
+        };
+        let (event, ()) = tokio::join!(tokio::time::timeout(Duration::from_secs(20), watch.next()), suspend);
+        let Ok(Some(WatchEvent::Canceled { compact_revision, .. })) = event else { panic!("{event:?}") };
+        assert!(compact_revision > revision + 1, "the client would resume without reading again");
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_suspended_member_reports_that_it_has_lost_its_leader() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = start(folder.path()).await;
+        assert!(!member.client().has_lost_leader());
+        member.local_store().replica().suspend_until_restart();
+        assert!(member.client().has_lost_leader());
         member.shut_down().await;
     }
 
