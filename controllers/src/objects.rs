@@ -130,6 +130,12 @@ pub(crate) fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str>
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
+/// The number in an annotation. Longer text than any `i64` needs is ignored: it can have many leading zeros, and sorting parses it often.
+pub(crate) fn number_annotation<T: std::str::FromStr>(meta: &ObjectMeta, key: &str) -> Option<T> {
+    const NUMBER_BYTES_MAX: usize = 20;
+    annotation(meta, key).filter(|text| text.len() <= NUMBER_BYTES_MAX)?.parse().ok()
+}
+
 /// Reference that makes `owner` the controller of an object.
 pub(crate) fn controller_reference<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerReference {
     OwnerReference {

@@ -1,7 +1,7 @@
 //! Finds and creates the ReplicaSet with the current template, and numbers revisions.
 
 use super::numbers::{DESIRED_REPLICAS, MAX_REPLICAS, max_pods, replicas};
-use crate::objects::{Labels, annotation, controller_reference, created, name};
+use crate::objects::{Labels, annotation, controller_reference, created, name, number_annotation};
 use api_machinery::schema::Schema;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -147,7 +147,7 @@ pub fn scale_annotations(deployment: &Deployment) -> Labels {
 
 /// Revision number of a rollout; 0 without one.
 pub fn revision(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
+    number_annotation(meta, REVISION).unwrap_or(0)
 }
 
 /// The revision number after the highest one of the old sets.

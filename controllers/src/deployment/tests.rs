@@ -409,3 +409,12 @@ fn a_long_percentage_is_not_parsed_for_each_set() {
     let sets = vec![Arc::clone(&observed.sets[0]); 10_000];
     assert_eq!(super::scale::scale(&observed.deployment, None, &sets).len(), 1);
 }
+
+/// Sorting by revision would parse it again and again.
+#[test]
+fn a_revision_with_many_leading_zeros_is_not_parsed() {
+    for (zeros, expected) in [(19, 7), (20, 0)] {
+        let meta = serde_json::json!({"annotations": {"deployment.kubernetes.io/revision": format!("{}7", "0".repeat(zeros))}});
+        assert_eq!(super::template::revision(&serde_json::from_value(meta).unwrap()), expected);
+    }
+}

@@ -22,11 +22,13 @@ pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// Maximum number of endpoints in a slice (kube-controller-manager: `--max-endpoints-per-slice`).
 pub const ENDPOINTS_MAX: usize = 100;
-/// Limit for the memory of a Service's labels times the number of its [`Groups`]. Further groups get no slices. Each slice has a
-/// copy of the labels, and with a named port each pod can be a group of its own.
-const COPIED_LABELS_BYTES_MAX: usize = 32 << 20;
+/// Limit for the memory of a Service's labels and ports times the number of its [`Groups`]. Further groups get no slices. Each slice
+/// has a copy of both, and with a named port each pod can be a group of its own.
+const COPIED_BYTES_MAX: usize = 32 << 20;
 /// Approximate memory of a label or annotation without its key and value.
 pub(crate) const LABEL_OVERHEAD_BYTES: usize = 128;
+/// Approximate memory of a port without its name and `appProtocol`.
+const PORT_OVERHEAD_BYTES: usize = 128;
 
 /// Changes to the slices of a Service.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -90,11 +92,14 @@ pub(super) fn without_former_addresses(
     })
 }
 
-/// Number of groups within [`COPIED_LABELS_BYTES_MAX`].
+/// Number of groups within [`COPIED_BYTES_MAX`].
 pub(super) fn groups_max(service: &Service) -> usize {
     let labels = service.metadata.labels.iter().flatten();
-    let bytes: usize = labels.map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD_BYTES).sum();
-    COPIED_LABELS_BYTES_MAX / bytes.clamp(1, COPIED_LABELS_BYTES_MAX)
+    let label_bytes = labels.map(|(key, value)| key.len() + value.len() + LABEL_OVERHEAD_BYTES);
+    let text_bytes = |port: &ServicePort| port.name.iter().chain(&port.app_protocol).map(String::len).sum::<usize>();
+    let port_bytes = ports::of(service).iter().map(|port| text_bytes(port) + PORT_OVERHEAD_BYTES);
+    let bytes: usize = label_bytes.chain(port_bytes).sum();
+    COPIED_BYTES_MAX / bytes.clamp(1, COPIED_BYTES_MAX)
 }
 
 /// A port with an order, so that ports can be part of a map's key.
@@ -121,13 +126,14 @@ impl Ord for Port {
     }
 }
 
-/// Makes endpoints from the pods. `zone` returns the zone of a node.
+/// Makes endpoints from the pods. `zone` returns the zone of a node. Keeps one group more than [`groups_max`], which shows that
+/// some are left out.
 pub(super) fn wanted(service: &Service, pods: &[Arc<Pod>], zone: impl Fn(&str) -> Option<String>) -> Groups {
     let spec = service.spec.clone().unwrap_or_default();
     let publish = spec.publish_not_ready_addresses.unwrap_or(false);
     let distribution = spec.traffic_distribution.as_deref().filter(|_| !topology::is_automatic(service));
     let families = families(service);
-    let mut wanted = Groups::new();
+    let (mut wanted, kept_max) = (Groups::new(), groups_max(service) + 1);
     for pod in pods.iter().filter(|pod| !is_finished(pod)) {
         for family in &families {
             let Some(address) = address(pod, family) else { continue };
@@ -139,6 +145,9 @@ pub(super) fn wanted(service: &Service, pods: &[Arc<Pod>], zone: impl Fn(&str) -
             };
             endpoint.hints = hints(distribution, &endpoint);
             wanted.entry((family.clone(), ports)).or_default().push(endpoint);
+            if wanted.len() > kept_max {
+                wanted.pop_last();
+            }
         }
     }
     // A family without pods has an empty slice, which shows watchers that the Service was processed.

@@ -210,19 +210,31 @@ fn a_deleted_pod_changes_the_topology_hints_of_few_slices() {
     assert!(updated <= 3, "{updated} of {} slices", slices.len());
 }
 
+fn with_own_port(number: u16) -> Arc<Pod> {
+    let mut pod = Pod::clone(&pod(number.into(), true));
+    pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port = number.into();
+    Arc::new(pod)
+}
+
 #[test]
 fn slices_that_repeat_many_labels_are_limited() {
-    let with_own_port = |number: u16| {
-        let mut pod = Pod::clone(&pod(number.into(), true));
-        pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port = number.into();
-        Arc::new(pod)
-    };
     let pods: Vec<_> = (1..=20).map(with_own_port).collect();
     for (labels, slices) in [(1_000, 20), (50_000, 5)] {
         let mut service = service();
         service.metadata.labels = Some((0..labels).map(|number| (format!("{number:05}"), String::new())).collect());
         assert_eq!(planned(&service, &pods, &[], |_| None).create.len(), slices);
     }
+}
+
+#[test]
+fn slices_that_repeat_many_ports_are_limited() {
+    let mut service = service();
+    let ports = service.spec.as_mut().unwrap().ports.as_mut().unwrap();
+    let long = |port: i32| json!({"port": port, "name": format!("p{port:062}"), "appProtocol": "a".repeat(317)});
+    ports.extend((1_001..2_000).map(|port| serde_json::from_value(long(port)).unwrap()));
+    let pods: Vec<_> = (1..=100).map(with_own_port).collect();
+    assert_eq!(planned(&service, &pods, &[], |_| None).create.len(), 66);
+    assert_eq!(plan::wanted(&service, &pods, |_| None).len(), 67, "further groups must not be kept in memory");
 }
 
 /// kube-proxy ignores slices with this label.

@@ -3,7 +3,7 @@
 use super::backoff::{Failures, finished_at};
 use super::indexes::Indexes;
 use super::policies::{Effect, effect};
-use crate::objects::{annotation, is_active, is_finished, is_terminating, phase, uid};
+use crate::objects::{annotation, is_active, is_finished, is_terminating, number_annotation, phase, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
@@ -47,7 +47,7 @@ pub(super) fn has_finalizer(pod: &Pod) -> bool {
 
 /// The completion index of a pod.
 pub(super) fn index_of(pod: &Pod) -> Option<i64> {
-    annotation(&pod.metadata, INDEX)?.parse().ok().filter(|index| *index >= 0)
+    number_annotation(&pod.metadata, INDEX).filter(|index| *index >= 0)
 }
 
 /// Number of failures in an annotation, which users can change.

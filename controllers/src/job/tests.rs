@@ -356,3 +356,11 @@ fn the_last_failed_pod_of_an_index_is_evaluated_once() {
     let new = first_new_pod(&job(&spec, &serde_json::from_str(STARTED).unwrap()), &pods);
     assert_eq!(annotation(&new.metadata, INDEX_FAILURES), Some("3"));
 }
+
+/// Sorting by index would parse it again and again.
+#[test]
+fn an_index_with_many_leading_zeros_is_not_parsed() {
+    for (zeros, expected) in [(19, Some(7)), (20, None)] {
+        assert_eq!(super::observed::index_of(&pod(&format!("p Running index={}7", "0".repeat(zeros)))), expected);
+    }
+}
