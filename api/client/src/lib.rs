@@ -18,6 +18,7 @@ pub mod lists;
 pub mod metrics;
 pub mod post;
 pub mod queue;
+pub mod retry;
 pub mod selector;
 pub mod slices;
 pub mod taints;

@@ -1,8 +1,9 @@
 //! Creates objects whose stored state the client does not need, such as bindings and events.
 
+use crate::retry::may_repeat;
 use futures::future::BoxFuture;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Method, Request, Response, Uri};
 use kube::client::Body;
 use kube::core::Status;
 use kube::{Client, Error};
@@ -13,8 +14,6 @@ use tower::BoxError;
 
 /// Initial size of the buffer for a body; enough for most events.
 const BODY_BYTES: usize = 1024;
-/// Statuses after which clients repeat a write.
-const RETRIED: [StatusCode; 2] = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
 
 /// Sends a request to an API server in the same process, without retries. It may omit the body of a successful response.
 pub type Direct = dyn Fn(Request<Body>) -> BoxFuture<'static, Result<Response<Vec<u8>>, BoxError>> + Send + Sync;
@@ -64,7 +63,7 @@ impl Poster {
     async fn send(&self, uri: Uri, body: Vec<u8>) -> Result<(), Error> {
         if let Some(direct) = &self.direct {
             let response = direct(request(uri.clone(), Body::from(body.clone()))).await.map_err(Error::Service)?;
-            if !RETRIED.contains(&response.status()) {
+            if !may_repeat(&Method::POST, response.status()) {
                 return check(&response);
             }
             let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -77,7 +76,7 @@ impl Poster {
 
 fn request<B>(uri: Uri, body: B) -> Request<B> {
     let mut request = Request::new(body);
-    (*request.method_mut(), *request.uri_mut()) = (http::Method::POST, uri);
+    (*request.method_mut(), *request.uri_mut()) = (Method::POST, uri);
     request.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
     request
 }

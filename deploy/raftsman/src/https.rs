@@ -2,6 +2,7 @@
 //! The client of kube does not accept another verifier.
 
 use api::outbound::Trust;
+use api_client::retry::Retries;
 use api_streams::tls::{Verifier, explain, limit_tickets};
 use daemon::certificates::Roots;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
@@ -66,7 +67,7 @@ fn client_with(mut config: Config, default_trust: impl FnOnce() -> Arc<Trust>) -
     let connections: legacy::Client<_, Body> = legacy::Builder::new(TokioExecutor::new()).build(connector);
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
-        .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
+        .option_layer(config.default_retry.then(|| RetryLayer::new(Retries(RetryPolicy::server_retry()))))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_err(explain::<legacy::Error>)
@@ -96,6 +97,28 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio_rustls::TlsAcceptor;
+
+    #[tokio::test]
+    async fn a_write_is_not_sent_again_after_a_504() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client =
+            client(Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap())).unwrap();
+        let respond_once = async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"{}") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream
+                .write_all(b"HTTP/1.1 504 Gateway Timeout\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+                .await
+                .unwrap();
+        };
+        let request = http::Request::delete("/").body(Body::from(b"{}".to_vec())).unwrap();
+        let ((), response) = tokio::join!(respond_once, client.send(request));
+        assert_eq!(response.expect("no second connection").status(), 504);
+    }
 
     #[tokio::test]
     async fn a_flood_of_session_tickets_ends_only_its_own_connection() {

@@ -4,12 +4,13 @@ use api::auth::UserInfo;
 use api::server::Handle;
 use api_client::Poster;
 use api_client::leader::Fence;
+use api_client::retry::Retries;
 use controllers::ClientFor;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use http::header::USER_AGENT;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
@@ -17,7 +18,7 @@ use kube::client::retry::RetryPolicy;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tower::retry::{Policy, RetryLayer};
+use tower::retry::RetryLayer;
 use tower::{BoxError, Service, ServiceBuilder, ServiceExt};
 
 const REQUEST: TaskKind = TaskKind { name: "local request", on_error: OnError::Log };
@@ -37,28 +38,6 @@ pub(super) fn client(api: &Handle, user: UserInfo, agent: &'static str) -> Clien
 pub(crate) fn retries() -> RetryLayer<Retries> {
     let policy = RetryPolicy::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX, RETRIES_MAX, true);
     RetryLayer::new(Retries(policy.expect("the shorter delay is not above the longer one")))
-}
-
-/// kube's policy, except that a write is not repeated after a timeout. The server may have applied it, and a second attempt could
-/// then change a new object with the same name.
-#[derive(Clone)]
-pub(crate) struct Retries(RetryPolicy);
-
-impl<B> Policy<Request<Body>, Response<B>, BoxError> for Retries {
-    type Future = tokio::time::Sleep;
-
-    fn retry(
-        &mut self,
-        request: &mut Request<Body>,
-        result: &mut Result<Response<B>, BoxError>,
-    ) -> Option<Self::Future> {
-        let has_timed_out = result.as_ref().is_ok_and(|response| response.status() == StatusCode::GATEWAY_TIMEOUT);
-        if has_timed_out && !request.method().is_safe() { None } else { self.0.retry(request, result) }
-    }
-
-    fn clone_request(&mut self, request: &Request<Body>) -> Option<Request<Body>> {
-        Policy::<_, Response<B>, _>::clone_request(&mut self.0, request)
-    }
 }
 
 /// Like [`client`], but writes, also repeated ones, fail once the fence is closed.
