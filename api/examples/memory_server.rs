@@ -36,6 +36,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         service_account_signing_key_pem: rcgen::KeyPair::generate()?.serialize_pem().into(),
         service_cidr: "10.96.0.0/16".parse()?,
         node_port_range: 30_000..=32_767,
+        reserved_ports: Vec::new(),
         kubelet_client: KubeletClient {
             cert_pem: kubelet.cert_pem.into(),
             key_pem: kubelet.key_pem.into(),

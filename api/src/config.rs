@@ -30,6 +30,8 @@ pub struct Config {
     pub service_cidr: crate::registry::alloc::Networks,
     /// Range of the node ports of services.
     pub node_port_range: RangeInclusive<u16>,
+    /// Ports that nodes use for other purposes. A service gets one as its node port only if it requests it.
+    pub reserved_ports: Vec<u16>,
     /// Client certificate for requests to kubelets, such as for logs.
     pub kubelet_client: KubeletClient,
     /// Identity towards extension API servers. Without one, they take all requests for anonymous.

@@ -183,6 +183,12 @@ impl Registry {
         Self { plugins, ..self }
     }
 
+    /// Sets the ports that are never assigned automatically as node ports.
+    pub(crate) fn with_reserved_ports(mut self, ports: &[u16]) -> Self {
+        self.node_ports.reserved = ports.iter().copied().collect();
+        self
+    }
+
     pub(crate) fn plugins(&self) -> &Plugins {
         &self.plugins
     }

@@ -145,6 +145,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let registry = Arc::new(
         Registry::new(resources::TABLE, storage, Arc::clone(&authorizer), &settings)
             .with_plugins(Arc::clone(&config.access.plugins))
+            .with_reserved_ports(&config.reserved_ports)
             .serving(&config.runtime_config),
     );
     let tokens = Tokens::new(

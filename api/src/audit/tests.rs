@@ -268,6 +268,7 @@ fn config(audit: AuditConfig) -> Config {
         service_account_signing_key_pem: key_pem.clone(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         node_port_range: 30_000..=32_767,
+        reserved_ports: Vec::new(),
         kubelet_client: KubeletClient { ca_pem: cert_pem.clone(), cert_pem, key_pem },
         front_proxy: None,
         hostname: "localhost".to_owned(),

@@ -68,6 +68,7 @@ async fn configured(store: Arc<dyn store_client::Store>, change: impl FnOnce(&mu
         service_account_signing_key_pem: rcgen::KeyPair::generate().expect("a key").serialize_pem().into(),
         service_cidr: "10.96.0.0/16".parse().expect("a network"),
         node_port_range: 30_000..=32_767,
+        reserved_ports: Vec::new(),
         kubelet_client: kubelet_client(&ca),
         front_proxy: None,
         hostname: "localhost".to_owned(),

@@ -140,7 +140,7 @@ pub(crate) fn reserved_ports(config: &Config) -> Vec<u16> {
     let etcd_urls = config.etcd.iter().flat_map(|etcd| &etcd.urls);
     let peer_urls = config.initial_cluster.iter().map(|(_, url)| url).chain(&config.listen_peer_urls);
     let of_urls = etcd_urls.chain(peer_urls).filter_map(|url| url.parse::<http::Uri>().ok()?.port_u16());
-    own.into_iter().chain(fixed).chain(of_urls).collect()
+    std::collections::BTreeSet::from_iter(own.into_iter().chain(fixed).chain(of_urls)).into_iter().collect()
 }
 
 /// Waits for a process that holds the lock briefly, such as `deploy/down` or a node that is ending. Without a limit, this node would

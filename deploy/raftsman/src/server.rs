@@ -157,7 +157,7 @@ async fn start_control_plane(config: &Config, stages: &Stages) -> Result<Control
     for port in crate::network::reserved_ports(config).iter().filter(|port| config.node_ports.contains(port)) {
         tracing::warn!(
             port,
-            "--service-node-port-range contains a port of the cluster; a node port with this number is not served"
+            "--service-node-port-range contains a port of the cluster; it is not assigned automatically, and is not served if a Service requests it"
         );
     }
     let member =
@@ -266,6 +266,7 @@ fn api_config(
         service_account_signing_key_pem: signing_key.into_bytes(),
         service_cidr: config.service_cidr,
         node_port_range: config.node_ports.clone(),
+        reserved_ports: crate::network::reserved_ports(config),
         kubelet_client: kubelet_client(&pki.pair("kubelet-client")?, &ca),
         front_proxy: Some(pki.front_proxy()?),
         hostname: config.hostname.clone(),

@@ -18,6 +18,8 @@ const STATIC_BAND: (u16, u16) = (16, 128);
 #[derive(Clone, Debug)]
 pub struct NodePorts {
     range: RangeInclusive<u16>,
+    /// Ports that are never assigned automatically.
+    pub(crate) reserved: BTreeSet<u16>,
     claims: Claims,
 }
 
@@ -46,7 +48,7 @@ pub enum PortError {
 impl NodePorts {
     pub(crate) fn new(storage: &Storage, range: RangeInclusive<u16>) -> Self {
         let resource = Resource::new(super::PORTS_GROUP, "v1", "nodeports", "NodePort", false);
-        Self { range, claims: Claims::new(storage, resource, "NodePort", |_| Value::Null) }
+        Self { range, reserved: BTreeSet::new(), claims: Claims::new(storage, resource, "NodePort", |_| Value::Null) }
     }
 
     /// Claims one port for a service (`namespace/name`). A dry run stores nothing, but fails too if the port is taken.
@@ -94,7 +96,7 @@ impl NodePorts {
         let dynamic = first + (size / 32).clamp(STATIC_BAND.0, STATIC_BAND.1).min(size);
         for _ in 0..RANDOM_PICKS_MAX {
             let port = rand::rng().random_range(dynamic..=last);
-            if held.contains(&port) {
+            if held.contains(&port) || self.reserved.contains(&port) {
                 continue;
             }
             match self.claim(port, owner, dry_run).await {
@@ -116,7 +118,7 @@ impl NodePorts {
         dry_run: bool,
     ) -> Result<(u16, Option<Box<dyn Claim>>), PortError> {
         while let Some(port) = free.pop_front() {
-            if held.contains(&port) {
+            if held.contains(&port) || self.reserved.contains(&port) {
                 continue;
             }
             match self.claim(port, owner, dry_run).await {
@@ -157,6 +159,16 @@ mod tests {
     use api_storage::ContinueKey;
     use std::sync::Arc;
     use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn reserved_ports_are_not_assigned_automatically() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let ports = NodePorts { reserved: BTreeSet::from([1, 3]), ..NodePorts::new(&storage, 1..=3) };
+        for wanted in [Some(2), None] {
+            let claimed = ports.claim_any("a/own", &BTreeSet::new(), &mut VecDeque::new(), false).await;
+            assert_eq!(claimed.ok().map(|(port, _)| port), wanted);
+        }
+    }
 
     #[tokio::test]
     async fn a_write_lists_the_claims_again_only_after_it_has_tried_all_free_ports() {
