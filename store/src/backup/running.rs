@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::manifest::AttachedFile;
-use super::save::{Saved, Source, save};
+use super::save::{Saved, Source, check_has_data, save};
 use crate::local_store::LocalStore;
 
 /// Maximum number of backups at one time, for all clients together: each takes a thread, and keeps RocksDB from deleting old data.
@@ -70,6 +70,7 @@ impl LocalStore {
         let (state, identity) = (Arc::clone(self.replica().state()), self.replica().identity());
         Ok(tokio::task::spawn_blocking(move || {
             let _permit = permit;
+            check_has_data(&state)?;
             let generation = state.generation();
             let is_complete = confirmed.is_ok();
             let source = Source { generation: &generation, identity, is_complete, files, is_stopped: &is_stopped };

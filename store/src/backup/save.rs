@@ -13,6 +13,7 @@ use super::seal::{Seal, sealed_bytes};
 use crate::backend::{Generation, Image};
 use crate::identity::Identity;
 use crate::local_store::STORAGE_VERSION;
+use crate::state::State;
 use store_mvcc::Revision;
 
 /// A finished backup.
@@ -34,6 +35,18 @@ pub(super) struct Source<'a> {
     pub(super) files: Vec<AttachedFile>,
     /// Called before each write; the backup is aborted when it returns true.
     pub(super) is_stopped: &'a dyn Fn() -> bool,
+}
+
+/// Fails for a member that has not received any data yet, or has lost all of it. Agents would accept a cluster that was restored from
+/// its backup, and remove their pods.
+pub(super) fn check_has_data(state: &State) -> io::Result<()> {
+    // A restored member has keys before it has a membership.
+    if state.revision() <= 1 && state.position().membership.nodes().next().is_none() {
+        return Err(io::Error::other(
+            "this member has no data of its cluster, so the backup would be empty; use another member",
+        ));
+    }
+    Ok(())
 }
 
 /// Writes a backup to the writer that `open` returns for the size of the file.

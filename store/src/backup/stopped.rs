@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use super::manifest::AttachedFile;
-use super::save::{Saved, Source, save};
+use super::save::{Saved, Source, check_has_data, save};
 use crate::config::Config;
 use crate::data_dir;
 use crate::error::StartError;
@@ -23,11 +23,11 @@ pub async fn save_stopped<W: Write + Send + 'static>(
     let (_lock, identity) = data_dir::claim_stopped(data_dir).map_err(advise_copy)?;
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
     let saving = tokio::task::spawn_blocking(move || {
-        let saved = {
+        let saved = check_has_data(&recovered.state).and_then(|()| {
             let generation = recovered.state.generation();
             let is_complete = recovered.is_complete;
             save(Source { generation: &generation, identity, is_complete, files, is_stopped: &|| false }, open)
-        };
+        });
         recovered.close();
         saved
     });

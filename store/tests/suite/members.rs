@@ -434,6 +434,19 @@ async fn a_member_that_has_received_no_data_cannot_be_reset() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_received_no_data_writes_no_backup() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    let leader = cluster.leader().await;
+    let learner = cluster.add_learner_without_data(leader).await;
+    let running = cluster.member(learner).backups().save(Vec::new(), |_| Ok(std::io::sink())).await;
+    cluster.stop_member(learner).await;
+    let stopped = store::backup::save_stopped(cluster.directory(learner), Vec::new(), |_| Ok(std::io::sink())).await;
+    for error in [running.unwrap_err().to_string(), stopped.unwrap_err().to_string()] {
+        assert!(error.contains("the backup would be empty"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_removed_member_keeps_its_name_in_a_reset() {
     let (cluster, removed) = stop_after_the_removal_of_the_leader().await;
     let survivor = store::backup::keep_one_member(cluster.directory(removed)).await.unwrap();

@@ -34,6 +34,7 @@ pub(crate) const ID_FILE: &str = "backup-id";
 /// Labels that take the place of the time in the names of failed backups.
 const UNCONFIRMED: &str = "unconfirmed";
 const MISSING_KEYS: &str = "missing-keys";
+const CORRUPT: &str = "corrupt";
 /// Times in names of files; they sort like the times.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
@@ -149,7 +150,7 @@ impl Files {
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
     /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. A backup that lacks keys
     /// is a failure, too, because older ones may have their only copies. It has a name of its own, so it replaces none that has keys.
-    /// A backup during a CORRUPT alarm counts as unconfirmed.
+    /// The same holds for a backup during a CORRUPT alarm.
     async fn add(&self, settings: &BackupConfig, source: &Source, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
@@ -174,14 +175,15 @@ impl Files {
             bail!("{}: {error}", self.failed(MISSING_KEYS).display());
         }
         if let Some(defect) = saved.manifest.defect() {
-            self.blocking(move |files| target.commit_as(files.failed(UNCONFIRMED))).await??;
-            bail!("{}: {defect}", self.failed(UNCONFIRMED).display());
+            let label = if saved.manifest.has_corrupt_alarm { CORRUPT } else { UNCONFIRMED };
+            self.blocking(move |files| target.commit_as(files.failed(label))).await??;
+            bail!("{}: {defect}", self.failed(label).display());
         }
         tokio::task::spawn_blocking(move || target.commit()).await??;
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
         // The clock may have been set back meanwhile.
         self.blocking(move |files| files.keep_newest(count, time.max(Timestamp::now()))).await??;
-        for label in [UNCONFIRMED, MISSING_KEYS] {
+        for label in [UNCONFIRMED, MISSING_KEYS, CORRUPT] {
             self.blocking(move |files| files.remove_failed(label)).await??;
         }
         Ok(time)
@@ -273,6 +275,9 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http_body_util::{BodyExt, Full};
+    use hyper_util::client::legacy;
+    use hyper_util::rt::TokioExecutor;
 
     fn files_in(dir: &Path, server: &str) -> Files {
         Files { dir: dir.to_owned(), server: server.to_owned(), suffix: EXTENSION.to_owned() }
@@ -322,9 +327,12 @@ mod tests {
             listen_peer_urls: vec!["http://127.0.0.1:0".to_owned()],
             ..store::Config::single(folder.path().join("cut-off"))
         };
-        let cut_off = store::start(one_of_two, &supervisor).await.unwrap();
         files.add(&settings, &Source::new(folder.path()), &healthy.backups()).await.unwrap();
         let confirmed = files.list().unwrap();
+        // A member without data writes no backup.
+        let archive = store::backup::Archive::open(&confirmed[0].1).unwrap();
+        store::backup::restore(&archive, &one_of_two, store::backup::Origin::new(&archive, None).unwrap()).unwrap();
+        let cut_off = store::start(one_of_two, &supervisor).await.unwrap();
 
         let error = files.add(&settings, &Source::new(folder.path()), &cut_off.backups()).await.unwrap_err();
         assert!(error.to_string().contains("no quorum"), "{error:#}");
@@ -360,6 +368,29 @@ mod tests {
         crate::pki::Pki::create(&folder.path().join("pki")).unwrap();
         files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap();
         assert!(!without_keys.exists());
+        member.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_during_a_corrupt_alarm_replaces_no_unconfirmed_one() {
+        /// A gRPC message with an `AlarmRequest` that activates CORRUPT.
+        const ACTIVATE_CORRUPT: &[u8] = &[0, 0, 0, 0, 4, 0x08, 1, 0x18, 2];
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let settings = BackupConfig { dir: folder.path().to_owned(), interval: RETRY_INTERVAL, count: 1 };
+        let files = files_in(&settings.dir, "a");
+        let listen_client_urls = vec!["http://127.0.0.1:0".to_owned()];
+        let config = store::Config { listen_client_urls, ..store::Config::single(folder.path().join("member")) };
+        let member = store::start(config, &supervisor).await.unwrap();
+        let url = format!("http://{}/etcdserverpb.Maintenance/Alarm", member.client_addresses()[0]);
+        let request = http::Request::post(url).header("content-type", "application/grpc");
+        let client = legacy::Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+        let response = client.request(request.body(Full::new(ACTIVATE_CORRUPT)).unwrap()).await.unwrap();
+        response.collect().await.unwrap();
+
+        fs::write(files.failed(UNCONFIRMED), "older").unwrap();
+        let error = files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
+        assert!(error.to_string().contains("a-corrupt.backup"), "{error:#}");
+        assert_eq!(fs::read(files.failed(UNCONFIRMED)).unwrap(), b"older");
         member.shut_down().await;
     }
 
