@@ -67,7 +67,7 @@ pub enum Damage {
 
 /// Advice for a member that has lost data. A restore comes last, because it loses the writes since the backup.
 pub const REMEDY: &str = "replace this member if the others have a quorum; otherwise run `raftsman member reset` on the newest intact \
-    member, or restore a backup if there is none";
+    member, or restore a backup if there is none (deploy/RESTORE.md shows how to save one from a damaged store)";
 
 impl Damage {
     /// Returns advice for the operator.

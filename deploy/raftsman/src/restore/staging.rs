@@ -140,7 +140,8 @@ fn check_empty(target: &Path) -> Result<()> {
         if name != PARTIAL && name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
             bail!(
                 "{} is not empty: stop the server that uses it and move its content away, except for the folders node/, \
-                 images/ and backups/",
+                 images/ and backups/. If store/ is a mount point, unmount and remove it; after the restore, move the files of the new \
+                 store/ to its disk, and mount it again",
                 target.display()
             );
         }
@@ -225,6 +226,13 @@ mod tests {
         staging.commit().unwrap();
         assert_eq!(names(mounted.path()), [LOST_AND_FOUND, "whole"]);
         assert_eq!(fs::metadata(mounted.path()).unwrap().ino(), before);
+    }
+
+    #[test]
+    fn the_error_for_a_store_folder_explains_mount_points() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("store")).unwrap();
+        assert!(Staging::begin(folder.path()).is_err_and(|error| error.to_string().contains("is a mount point")));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Keeps a server that has lost its store from beginning an empty cluster, which would remove all pods and, in time, all backups.
 
+use crate::backup::SETTINGS_FILE;
 use crate::backup::regular::{EXTENSION, ID_FILE};
 use crate::config::Config;
 use crate::{join, kubeconfig};
@@ -41,7 +42,12 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
          or see `raftsman import --help`",
         config.data_dir.display()
     );
-    let traces = traces(&config.data_dir, Some(&config.backups.dir));
+    let mut traces = traces(&config.data_dir, Some(&config.backups.dir));
+    // A restore writes this file, and a mount can hide its store. The first start writes it only after it has created the store.
+    let settings = config.data_dir.join(SETTINGS_FILE);
+    if settings.exists() && config.data_dir.join("store").is_dir() {
+        traces.push(settings.display().to_string());
+    }
     ensure!(
         traces.is_empty(),
         "{} is missing or empty, but a server has run here: mount it or put it back, or run `raftsman member replace` on another \
