@@ -24,5 +24,5 @@ enum Command {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let Command::Move { member } = &arguments.command;
-    arguments.common.send(&[Request::Lead { member: member.clone() }])
+    arguments.common.send(&Request::Lead { member: member.clone() })
 }

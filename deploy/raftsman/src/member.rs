@@ -2,6 +2,7 @@
 
 pub(crate) mod socket;
 
+use crate::join::server::TTL_MAX;
 use crate::pki::Pki;
 use crate::server::authorities::Progress;
 use crate::version::Output;
@@ -139,47 +140,47 @@ struct Invitation {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let requests = match &arguments.command {
-        Command::List => vec![Request::List],
+    let request = match &arguments.command {
+        Command::List => Request::List,
         Command::Add { name: Some(name), peer_urls, .. } => {
             let peer_urls = peer_urls.as_deref().context("--peer-urls: URLs of the new member for the others")?;
-            vec![Request::Add { name: name.clone(), peer_urls: crate::config::list(peer_urls) }]
+            Request::Add { name: name.clone(), peer_urls: crate::config::list(peer_urls) }
         }
-        Command::Add { ttl, .. } => vec![invite(ttl)?],
-        Command::Promote { member } => vec![Request::Promote { member: member.clone() }],
-        Command::Remove { member } => vec![Request::Remove { member: member.clone(), only_if_lost: false }],
-        Command::Replace { member, ttl } => {
-            let removal = Request::Remove { member: member.clone(), only_if_lost: true };
-            vec![removal, invite(ttl)?]
-        }
+        Command::Add { ttl, .. } => invite(ttl)?,
+        Command::Promote { member } => Request::Promote { member: member.clone() },
+        Command::Remove { member } => Request::Remove { member: member.clone(), only_if_lost: false },
+        Command::Replace { member, ttl } => return arguments.common.replace(member, ttl),
         Command::Reset { force } => return arguments.common.reset(*force),
     };
-    arguments.common.send(&requests)
+    arguments.common.send(&request)
 }
 
 fn invite(ttl: &str) -> Result<Request> {
     match crate::config::parse_duration("--ttl", ttl)? {
         Duration::ZERO => bail!("--ttl: a token must be valid for some time"),
+        ttl if ttl > TTL_MAX => bail!("--ttl: a token is valid for at most {} h", TTL_MAX.as_secs() / 3600),
         ttl => Ok(Request::Invite { ttl_seconds: ttl.as_secs() }),
     }
 }
 
 impl Common {
-    /// Sends requests to the server, and prints the response to the last one.
-    pub(crate) fn send(&self, requests: &[Request]) -> Result<()> {
-        let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
-        let mut last = None;
-        for request in requests {
-            last = Some(socket::request(&data_dir, request)?);
-        }
-        if let Some(reply) = last {
-            reply.print(self.output)?;
-        }
-        Ok(())
+    /// Sends a request to the server, and prints the response.
+    pub(crate) fn send(&self, request: &Request) -> Result<()> {
+        self.request(request)?.print(self.output)
     }
-}
 
-impl Common {
+    fn request(&self, request: &Request) -> Result<Reply> {
+        socket::request(&crate::data_dir::resolve(self.data_dir.as_deref())?, request)
+    }
+
+    /// Removes a lost member, and prints how its successor joins.
+    fn replace(&self, member: &str, ttl: &str) -> Result<()> {
+        let invitation = invite(ttl)?;
+        self.request(&Request::Remove { member: member.to_owned(), only_if_lost: true })?;
+        let failed = || format!("{member} was removed, but no token was created; continue with `raftsman member add`");
+        self.request(&invitation).with_context(failed)?.print(self.output)
+    }
+
     /// Works on the files of a stopped server or store.
     fn reset(&self, force: bool) -> Result<()> {
         let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
@@ -191,6 +192,9 @@ impl Common {
             runtime.block_on(check_quorum_is_lost(&data_dir, &store_dir))?;
         }
         let survivor = runtime.block_on(store::backup::keep_one_member(&store_dir))?;
+        if let Some(warning) = survivor.warning() {
+            eprintln!("warning: {warning}");
+        }
         match self.output {
             Output::Json => println!(
                 "{:#}",
@@ -453,6 +457,32 @@ a              1                 leader    0 entries     https://10.0.0.1:2380
         for member in wiped {
             member.shut_down().await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_failed_replacement_reports_whether_the_member_was_removed() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let (members, _) = start_three(folder.path()).await;
+        let own = &members[0];
+        // A store without a server creates no tokens.
+        socket::serve(folder.path(), own.members(), own.overview(), None, &supervisor);
+        let added = async {
+            let mut polls = tokio::time::interval(Duration::from_millis(200));
+            loop {
+                polls.tick().await;
+                if let Ok(id) = own.members().add("d", vec!["http://127.0.0.78:1".to_owned()], false).await {
+                    return id;
+                }
+            }
+        };
+        let id = tokio::time::timeout(Duration::from_secs(60), added).await.expect("a new member");
+        for (ttl, expected) in [("48h", "at most 24 h"), ("1h", "was removed")] {
+            let common = Common { data_dir: Some(folder.path().to_owned()), output: Output::Json };
+            let command = Command::Replace { member: format!("{id:x}"), ttl: ttl.to_owned() };
+            let error = tokio::task::spawn_blocking(move || run(&Arguments { command, common })).await.unwrap();
+            assert!(error.as_ref().is_err_and(|error| error.to_string().contains(expected)), "{error:?}");
+        }
+        futures::future::join_all(members.iter().map(store::Member::shut_down)).await;
     }
 
     // proves: DI-14

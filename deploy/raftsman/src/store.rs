@@ -224,6 +224,9 @@ async fn reset(config: &store::Config) -> Result<()> {
     config.validate().map_err(store::StartError::Config)?;
     if let Some(survivor) = store::backup::force_new_cluster(config).await.context("--force-new-cluster")? {
         tracing::info!(old_data = %survivor.old_data.display(), "this member is the only one of a new cluster");
+        if let Some(warning) = survivor.warning() {
+            tracing::warn!("{warning}");
+        }
     }
     tracing::warn!("remove --force-new-cluster before adding members: each start with it drops all others");
     Ok(())

@@ -5,6 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use store_types::etcdserverpb::AlarmType;
 
 use super::restore::{Origin, Restored, restore};
 use super::save::{Source, save};
@@ -23,6 +24,18 @@ pub struct Survivor {
     pub restored: Restored,
     /// Directory of the data from before.
     pub old_data: PathBuf,
+    /// True if the old cluster had a CORRUPT alarm. The new one has no alarms.
+    pub had_corrupt_alarm: bool,
+}
+
+impl Survivor {
+    /// A warning for the operator if the data may be wrong.
+    pub fn warning(&self) -> Option<&'static str> {
+        self.had_corrupt_alarm.then_some(
+            "the reset has cleared a CORRUPT alarm: the members had different data, and this one may have the wrong data; copy your \
+             older backups before new ones replace them, and check the data or restore one of them",
+        )
+    }
 }
 
 /// Makes the member of a data directory that no process uses the only one of a new cluster. All entries of its log count, since it
@@ -45,6 +58,7 @@ async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor
         return Err(StartError::NoData);
     }
     let node = membership.get_node(&identity.member_id).cloned();
+    let had_corrupt_alarm = !recovered.state.mvcc().alarms().list(AlarmType::Corrupt).is_empty();
     let kept = tokio::task::spawn_blocking(move || -> io::Result<Survivor> {
         // The membership lacks this member if the log has its removal.
         let name = data_dir::member_name(&data_dir)?.or_else(|| node.as_ref().map(|node| node.name.clone()));
@@ -77,7 +91,7 @@ async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor
                 error => io::Error::other(error),
             })
         })?;
-        Ok(Survivor { name, restored, old_data })
+        Ok(Survivor { name, restored, old_data, had_corrupt_alarm })
     });
     kept.await.map_err(|error| failed(io::Error::other(error)))?.map_err(failed)
 }

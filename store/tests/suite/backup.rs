@@ -313,6 +313,9 @@ async fn a_backup_during_a_corrupt_alarm_is_not_complete() {
     member.shut_down().await;
     let (_, saved) = save_stopped(folder.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
     assert!(saved.manifest.defect().is_some_and(|defect| defect.contains("CORRUPT alarm")));
+    for is_first in [true, false] {
+        assert_eq!(store::backup::keep_one_member(folder.path()).await.unwrap().warning().is_some(), is_first);
+    }
 }
 
 /// A reset that fails or is interrupted leaves this directory in place, and the member may return to its cluster with it.
