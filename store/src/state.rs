@@ -12,7 +12,7 @@ pub(crate) mod recorded_bugs;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use piece::Piece;
+pub(crate) use piece::{Counters, Piece};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prometheus::Histogram;
@@ -428,8 +428,9 @@ impl State {
             self.cluster_version.store(mvcc.cluster_version(), Ordering::Relaxed);
             entry.changes = pending.into_changes();
             probe::applied(position, commands, &entry.changes, mvcc.meta());
+            // Under the lock, for `Self::counters`.
+            self.position.write().last = Some(position);
         }
-        self.position.write().last = Some(position);
         if compacted {
             self.compactions.send_modify(|count| *count += 1);
         }

@@ -65,6 +65,55 @@ async fn a_damaged_database_is_replaced_by_that_of_the_majority() {
     .await;
 }
 
+/// Damages a follower, which then fails a transaction and a compaction that succeed on the others. Its history cannot be compared.
+async fn start_with_a_member_that_falls_behind(adjust: fn(&mut store::Config)) -> Cluster {
+    let mut cluster = Cluster::start(adjust).await;
+    lead(&cluster, 0).await;
+    let store = cluster.client(0);
+    put_at(&store, "k", "right").await;
+    eventually("the member has the value", || async { value(&cluster, 2).await }).await;
+    cluster.stop_member(2).await;
+    damage(cluster.directory(2));
+    let is_right = pb::Compare {
+        key: "k".into(),
+        target: pb::compare::CompareTarget::Value as i32,
+        target_union: Some(pb::compare::TargetUnion::Value(RIGHT.into())),
+        ..Default::default()
+    };
+    let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("other", "1"))) }];
+    let done = store.txn(pb::TxnRequest { compare: vec![is_right], success, failure: Vec::new() }).await.unwrap();
+    store.compact(pb::CompactionRequest { revision: done.header.unwrap().revision, physical: false }).await.unwrap();
+    cluster.start_member(2).await;
+    cluster
+}
+
+async fn lead(cluster: &Cluster, index: usize) {
+    let leads = || async {
+        let leader = cluster.leader().await;
+        if leader == index { Some(()) } else { cluster.member(leader).members().lead(cluster.id(index)).await.ok() }
+    };
+    eventually("the member leads", leads).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_whose_revisions_have_fallen_behind_is_repaired() {
+    let cluster =
+        start_with_a_member_that_falls_behind(|config| config.consistency_check_interval = Duration::from_millis(50))
+            .await;
+    check_repaired(&cluster, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_revisions_have_fallen_behind_is_repaired() {
+    // The first leader compares nothing.
+    let cluster = start_with_a_member_that_falls_behind(|config| {
+        config.consistency_check_interval = Duration::from_millis(if config.name == "m0" { 0 } else { 50 });
+    })
+    .await;
+    lead(&cluster, 2).await;
+    check_repaired(&cluster, 2).await;
+}
+
 // proves: ST-28
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_with_a_damaged_database_hands_over_and_is_repaired() {
@@ -86,13 +135,7 @@ async fn a_leader_with_a_damaged_database_hands_over_and_is_repaired() {
     cluster.stop_member(0).await;
     damage(cluster.directory(0));
     cluster.start_member(0).await;
-    let leads = || async {
-        if cluster.leader().await == 0 {
-            return Some(());
-        }
-        cluster.member(2).members().lead(cluster.id(0)).await.ok()
-    };
-    eventually("the damaged member leads", leads).await;
+    lead(&cluster, 0).await;
     assert_eq!(value(&cluster, 0).await.as_deref(), Some(WRONG));
     cluster.start_member(1).await;
     check_repaired(&cluster, 0).await;

@@ -14,12 +14,14 @@ use super::Replica;
 use crate::peer::{Method, Target};
 use crate::raft::codec;
 use crate::raft::snapshot::{self, SendError};
-use crate::state::Piece;
+use crate::state::{Counters, Piece};
 
 /// How long another member may take to hash a part of its database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long another member may take to report if it is suspended.
 const SUSPENSION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a member waits until it has applied an entry, before it reads its counters anyway.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A question to another member.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +33,8 @@ enum Question {
     /// The response is [`Finding::Damaged`] if the member is suspended, otherwise [`Finding::Unknown`]. Older releases reject this
     /// question.
     IsSuspended,
+    /// The response is the [`Counters`] of the member after this entry or a later one. Older releases reject this question.
+    Counters { index: u64 },
 }
 
 /// A member's response to a comparison.
@@ -63,6 +67,22 @@ impl Replica {
         .await
     }
 
+    /// Compares the revisions with those of another member. Returns its counters if they prove that one of the two is damaged.
+    pub(crate) async fn differing_counters(&self, id: u64) -> Option<Counters> {
+        let (_, node, _) = self.members().into_iter().find(|(member, ..)| *member == id)?;
+        let (target, before) = (Target { id, urls: node.peer_urls }, self.state.counters());
+        let question = codec::encode(&Question::Counters { index: before.index });
+        let reply = self.transport.call(&target, Method::Compare, question, HASH_TIMEOUT).await.ok()?;
+        let other: Counters = codec::decode(&reply).ok()?;
+        let after = self.counters_after(other.index).await;
+        (other.lacks_changes_of(&before) || after.lacks_changes_of(&other)).then_some(other)
+    }
+
+    async fn counters_after(&self, index: u64) -> Counters {
+        let _ = tokio::time::timeout(APPLY_TIMEOUT, self.state.wait_applied(index)).await;
+        self.state.counters()
+    }
+
     /// Asks the other voters whose ids match `filter` if any has an intact database. `None` if none of them responds.
     pub(super) async fn has_intact_voter(&self, filter: impl Fn(u64) -> bool) -> Option<bool> {
         let mut voters = self.members();
@@ -88,6 +108,7 @@ impl Replica {
             }
             Question::Hash { .. } | Question::IsSuspended if self.state.is_suspended() => Finding::Damaged,
             Question::IsSuspended => Finding::Unknown,
+            Question::Counters { index } => return Ok(codec::encode(&self.counters_after(index).await)),
             Question::Hash { from, to, compacted } => {
                 let (from, to) = (Revision::new(from.0, from.1), Revision::new(to.0, to.1));
                 let (state, piece) = (Arc::clone(&self.state), Piece { from, to, compacted, is_last: false });
