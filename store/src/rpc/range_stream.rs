@@ -30,6 +30,8 @@ struct Rest {
     more: bool,
     /// Rows of the next chunk.
     rows: usize,
+    /// Suspensions of the member before the rows were chosen.
+    suspensions: u64,
 }
 
 /// Rejects ranges that etcd does not stream either.
@@ -52,6 +54,7 @@ pub(super) async fn chunks(
     store: Arc<LocalStore>,
     request: pb::RangeRequest,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send, Status> {
+    let suspensions = store.replica().state().suspensions();
     store.check_serving().map_err(status)?;
     if !request.serializable {
         store.linearize().await.map_err(status)?;
@@ -60,7 +63,7 @@ pub(super) async fn chunks(
     let chosen = tokio::task::spawn_blocking(move || state.choose_now(&request)).await;
     let mut plan = chosen.map_err(|_| status(Error::STOPPED))?.map_err(status)?;
     let more = plan.keep_to_limit();
-    let rest = Rest { store, plan, more, rows: FIRST_CHUNK_ROWS };
+    let rest = Rest { store, plan, more, rows: FIRST_CHUNK_ROWS, suspensions };
     Ok(try_unfold(Some(rest), |rest| async {
         match rest {
             None => Ok(None),
@@ -71,9 +74,12 @@ pub(super) async fn chunks(
 
 impl Rest {
     async fn next(mut self) -> Result<(pb::RangeStreamResponse, Option<Self>), Status> {
-        self.store.check_intact().map_err(status)?;
         let (state, chunk) = (Arc::clone(self.store.replica().state()), self.plan.split_first(self.rows));
         let fetched = tokio::task::spawn_blocking(move || state.fetch_now(chunk)).await;
+        // The plan and the earlier chunks may be wrong, even if the database has been repaired since.
+        if self.store.replica().state().suspensions() != self.suspensions {
+            return Err(status(Error::UNHEALTHY));
+        }
         let fetched = fetched.map_err(|_| status(Error::STOPPED))?.map_err(status)?;
         let mut response = pb::RangeResponse { kvs: fetched.kvs, ..Default::default() };
         let bytes = response.encoded_len();
@@ -112,6 +118,23 @@ mod tests {
             let rejected = chunks(member.local_store(), request).await.err();
             assert_eq!(rejected.map(|status| status.code()), Some(tonic::Code::Unavailable));
         }
+        member.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_waits_during_a_whole_repair_fails() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), daemon::Supervisor::new());
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &supervisor).await.unwrap();
+        let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        let mut opened = Box::pin(chunks(member.local_store(), request).await.unwrap());
+        let state = Arc::clone(member.local_store().replica().state());
+        let copy = state.backend().transient("copy");
+        state.generation().checkpoint(&copy).unwrap();
+        assert!(state.suspend());
+        state.install(state.prepare(&copy).unwrap()).unwrap();
+        assert!(state.resume());
+        assert_eq!(opened.next().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
         member.shut_down().await;
     }
 }

@@ -163,16 +163,21 @@ impl Hub {
         let next = inner.announced + 1;
         inner.clear_history();
         inner.announced = revision;
-        if !planted(Bug::SkipAfterSnapshot) {
-            inner.mark_all(next);
+        for subscription in inner.sorted_subscriptions() {
+            if !planted(Bug::SkipAfterSnapshot) && subscription.mark(next) {
+                subscription.group.wake();
+            }
         }
         inner.waiting.drain(..).for_each(|(_, group)| group.wake());
     }
 
     /// Makes each watcher take a step, although it may have nothing to read.
     pub(crate) fn wake_all(&self) {
-        let inner = self.inner.lock();
-        inner.mark_all(inner.announced + 1);
+        for subscription in self.inner.lock().sorted_subscriptions() {
+            // Also if it has a pending revision: its current step may reach the end of the history.
+            subscription.group.push_ready(subscription.tag);
+            subscription.group.wake();
+        }
     }
 
     /// Number of watchers, and of those that have something to read.
@@ -312,15 +317,11 @@ impl Inner {
         }
     }
 
-    /// Notes that `revision` may match each subscription, and wakes their owners in a deterministic order.
-    fn mark_all(&self, revision: i64) {
+    /// All subscriptions, in a deterministic order.
+    fn sorted_subscriptions(&self) -> Vec<&Arc<Subscription>> {
         let mut subscriptions: Vec<_> = self.subscriptions().collect();
         subscriptions.sort_unstable_by_key(|subscription| subscription.number);
-        for subscription in subscriptions {
-            if subscription.mark(revision) {
-                subscription.group.wake();
-            }
-        }
+        subscriptions
     }
 
     fn push_history(&mut self, changes: Arc<RevisionChanges>) {
