@@ -21,8 +21,8 @@ use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceCla
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass};
 use k8s_openapi::api::storagemigration::v1::StorageVersionMigration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::{DynamicObject, WatchParams};
-use kube::core::{ApiResource, PartialObjectMeta};
+use kube::api::WatchParams;
+use kube::core::ApiResource;
 use kube::{Api, Client, Resource};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -33,7 +33,7 @@ pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 /// Name of the ConfigMap with the cluster CA in each namespace.
 pub(crate) const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
-pub(crate) type MetadataInformer = Informer<PartialObjectMeta<DynamicObject>>;
+pub(crate) type MetadataInformer = Informer<api_client::cached::Metadata>;
 
 /// An informer, and the part of the term in which its kind is served.
 type Running = (Arc<MetadataInformer>, Supervisor);

@@ -9,6 +9,7 @@ mod packed;
 mod pod_addresses;
 mod pod_fields;
 
+pub use metadata::Metadata;
 pub use packed::{pack, unpack, unpack_claim};
 pub use pod_addresses::PodAddresses;
 
@@ -46,7 +47,7 @@ const POD_CONDITIONS: [&str; 5] =
     ["DisruptionTarget", "PodResizeInProgress", "PodResizePending", "PodScheduled", "Ready"];
 
 /// A kind that informers keep.
-pub trait Cached: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static {
+pub trait Cached: Resource + Clone + PartialEq + DeserializeOwned + Debug + Send + Sync + 'static {
     /// True if objects are found by their labels ([`crate::Index::labelled`]).
     const HAS_LABEL_INDEX: bool = false;
 

@@ -254,12 +254,16 @@ impl<K: Cached> Inner<K> {
     }
 }
 
-/// `None` if uid and resourceVersion are the same as before.
+/// `None` if the object is the same as before.
 fn change<K: Cached>(old: Option<Arc<K>>, new: &Arc<K>) -> Option<Delta<K>> {
-    let is_same = old.as_ref().is_some_and(|old| {
-        old.meta().resource_version == new.meta().resource_version && old.meta().uid == new.meta().uid
-    });
-    (!is_same).then(|| Delta::Applied { old, new: Arc::clone(new) })
+    let is_changed = old.as_deref().is_none_or(|old| !is_same(old, new));
+    is_changed.then(|| Delta::Applied { old, new: Arc::clone(new) })
+}
+
+/// Compares two trimmed objects, first by their resourceVersions, which is quick. Equal versions are not enough: a new default in a
+/// CustomResourceDefinition and the repair of a damaged database change an object without a write.
+pub(crate) fn is_same<K: Cached>(old: &K, new: &K) -> bool {
+    old.meta().resource_version == new.meta().resource_version && old == new
 }
 
 fn namespace_and_name<K: Cached>(object: &K) -> (&str, &str) {
@@ -391,7 +395,7 @@ mod tests {
     static PROBES: LazyLock<Index<Probe>> = LazyLock::new(Index::default);
 
     /// An object that panics if it is read while a reader holds the lock of [`PROBES`].
-    #[derive(Clone, Debug, serde::Deserialize)]
+    #[derive(Clone, Debug, PartialEq, serde::Deserialize)]
     struct Probe(ObjectMeta);
 
     impl Cached for Probe {

@@ -3,16 +3,57 @@
 use super::Cached;
 use crate::informer::map_event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
-use kube::api::{DynamicObject, WatchEvent};
-use kube::core::PartialObjectMeta;
+use kube::Resource;
+use kube::api::{ApiResource, WatchEvent};
+use kube::core::DynamicResourceScope;
 use serde::{Deserialize, Deserializer};
-use std::marker::PhantomData;
+use std::borrow::Cow;
 use std::sync::Arc;
 
-impl Cached for PartialObjectMeta<DynamicObject> {
+/// The metadata of an object of any kind. Unlike kube's `PartialObjectMeta`, it can be compared.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub struct Metadata {
+    #[serde(default)]
+    pub metadata: ObjectMeta,
+}
+
+impl Resource for Metadata {
+    type DynamicType = ApiResource;
+    type Scope = DynamicResourceScope;
+
+    fn metadata_api() -> bool {
+        true
+    }
+
+    fn kind(kind: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&kind.kind)
+    }
+
+    fn group(kind: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&kind.group)
+    }
+
+    fn version(kind: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&kind.version)
+    }
+
+    fn plural(kind: &ApiResource) -> Cow<'_, str> {
+        Cow::from(&kind.plural)
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Cached for Metadata {
     fn decode_event(line: &str) -> serde_json::Result<WatchEvent<Arc<Self>>> {
         let event: WatchEvent<Object> = serde_json::from_str(line)?;
-        Ok(map_event(event, |Object { metadata }| Arc::new(Self { types: None, metadata, _phantom: PhantomData })))
+        Ok(map_event(event, |Object { metadata }| Arc::new(Self { metadata })))
     }
 
     fn trim(&mut self) {
@@ -70,10 +111,10 @@ mod tests {
     #[test]
     fn an_event_has_exactly_the_metadata_that_is_kept() {
         let object = include_str!("pod_with_all_fields.json");
-        let mut whole: PartialObjectMeta<DynamicObject> = serde_json::from_str(object).unwrap();
+        let mut whole: Metadata = serde_json::from_str(object).unwrap();
         whole.trim();
         let line = format!(r#"{{"type":"ADDED","object":{object}}}"#);
-        let event = PartialObjectMeta::<DynamicObject>::decode_event(&line).unwrap();
+        let event = Metadata::decode_event(&line).unwrap();
         let WatchEvent::Added(decoded) = event else { panic!("{line}") };
         assert_eq!(decoded.metadata, whole.metadata);
     }

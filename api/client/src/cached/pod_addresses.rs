@@ -9,14 +9,14 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 /// The identity, phase and addresses of a pod.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct PodAddresses {
     #[serde(deserialize_with = "identity")]
     metadata: ObjectMeta,
     status: Option<Status>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize)]
 struct Status {
     phase: Option<String>,
     #[serde(rename = "podIP")]

@@ -149,6 +149,16 @@ async fn changes_that_the_watch_missed_are_reported_after_a_new_list() {
     term.shut_down();
 }
 
+/// The repair of a damaged database changes objects without a new resourceVersion.
+#[tokio::test(start_paused = true)]
+async fn a_new_list_replaces_an_object_with_the_same_version_and_other_content() {
+    let (mut wrong, intact) = (event("ADDED", "x", "u1", 1), event("ADDED", "y", "u2", 2));
+    wrong["object"]["metadata"]["labels"] = json!({"damaged": "yes"});
+    let second = vec![event("ADDED", "x", "u1", 1), intact.clone(), end_of_list(9)];
+    let server = Server::new([vec![wrong, intact, end_of_list(5)], vec![gone()], second]);
+    assert_eq!(changes_until(&server, 9).await, ["x u1 added", "y u2 added", "x u1 changed"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_list_that_is_interrupted_begins_again_and_deletes_nothing() {
     let server = Server::new([

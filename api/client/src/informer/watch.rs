@@ -3,6 +3,7 @@
 use super::decode::{self, Decoded};
 use super::list::List;
 use super::{Shared, version};
+use crate::index::is_same;
 use crate::{Cached, Key, lists};
 use daemon::Supervisor;
 use futures::{AsyncBufReadExt, StreamExt, pin_mut};
@@ -209,11 +210,11 @@ impl<K: Cached> Watch<K> {
     fn add_listed(&self, object: Decoded<K>, list: &mut List<K>) {
         let key = key_of(&object);
         let known = self.shared.index.get(&key);
-        match object {
+        match object.map(trimmed) {
             // Handlers may keep the known object, so an equal copy in the index would double its memory.
-            Ok(new) if known.as_ref().is_some_and(|known| is_same_version(known.as_ref(), new.as_ref())) => {}
-            Ok(new) if self.is_first_list() => self.shared.apply(&trimmed(new), None),
-            Ok(new) => list.changed.push(trimmed(new)),
+            Ok(new) if known.as_ref().is_some_and(|known| is_same(known.as_ref(), new.as_ref())) => {}
+            Ok(new) if self.is_first_list() => self.shared.apply(&new, None),
+            Ok(new) => list.changed.push(new),
             // As in `apply`, the known object stays unless it was replaced.
             Err(identity) if known.is_some_and(|known| known.meta().uid != identity.uid) => return,
             Err(_) => {}
@@ -250,11 +251,6 @@ impl<K: Cached> Watch<K> {
 fn trimmed<K: Cached>(mut object: Arc<K>) -> Arc<K> {
     Arc::make_mut(&mut object).trim();
     object
-}
-
-fn is_same_version<K: Cached>(known: &K, new: &K) -> bool {
-    let (known, new) = (known.meta(), new.meta());
-    new.resource_version.is_some() && known.resource_version == new.resource_version && known.uid == new.uid
 }
 
 fn key_of<K: Cached>(object: &Decoded<K>) -> Key {
