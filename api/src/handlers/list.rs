@@ -24,7 +24,8 @@ impl Call<'_> {
         let output = self.output()?;
         let options = self.list_options()?;
         let (selected, connection) = (self.custom_predicate()?, self.cx.connection.as_deref());
-        let mut page = self.registry().list_page(&self.cx.user, connection, self.kind, options, &selected).await?;
+        let page = self.registry().list_page(&self.cx.user, connection, self.kind, options, &selected).await;
+        let mut page = page.inspect_err(|_| self.drain_after_failed_list())?;
         let _counted = WorkingBytes::new(connection, page.kept_bytes());
         if !matches!(output.view, View::PartialList(_)) {
             self.registry().show_page(&self.cx.user, self.kind, &mut page).await?;

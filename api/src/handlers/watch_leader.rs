@@ -29,6 +29,15 @@ impl Handlers {
 }
 
 impl Call<'_> {
+    /// Drains the connection if the store has no leader. An informer whose watch has expired repeats its list, and sends no watch.
+    pub(super) fn drain_after_failed_list(&self) {
+        if let Some(connection) = &self.cx.connection
+            && self.kind.store().is_ok_and(ResourceStore::has_lost_leader)
+        {
+            connection.drain();
+        }
+    }
+
     /// Returns the token that ends a new watch. Without a leader, it also shortens the watch and drains its connection.
     pub(super) fn limit_watch(&self, store: &ResourceStore, options: &mut WatchOptions) -> CancellationToken {
         // Clients in this process cannot use another server.

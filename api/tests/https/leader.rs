@@ -48,3 +48,22 @@ async fn watches_and_their_connections_end_while_the_store_has_no_leader() {
     assert_eq!(events_until_end(watch(&mut second).await.expect("a watch")).await, None);
     assert!(watch(&mut connection).await.is_err(), "the first connection has got GOAWAY in the meantime");
 }
+
+/// A client whose watch has expired sends no further watch until a list has succeeded.
+#[tokio::test]
+async fn a_failed_list_ends_its_connection_while_the_store_has_no_leader() {
+    let store = Arc::new(Gate::open());
+    let server = server_on(Arc::<Gate>::clone(&store)).await;
+    let mut connection = Dial { http2: true, ..server.dial(Some(&server.admin)) }.connect(server.address).await;
+    store.has_lost_leader.store(true, Ordering::SeqCst);
+    let list = || {
+        Request::get("https://localhost/api/v1/namespaces?continue=x").body(Full::new(Bytes::new())).expect("a request")
+    };
+    assert_eq!(connection.send(list()).await.expect("a response").status(), 400);
+    // The server checks its connections at intervals.
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    tokio::time::resume();
+    let ended = async { while connection.send(list()).await.is_ok() {} };
+    tokio::time::timeout(Duration::from_secs(30), ended).await.expect("the connection gets GOAWAY");
+}
