@@ -106,15 +106,16 @@ impl Authorizer {
 
     /// Authorizes a request by all authorizers.
     pub async fn decide(&self, attributes: &Attributes<'_>) -> Decision {
-        if self.is_slow(attributes) {
-            self.wait_for_turn(attributes.caller).boxed().await;
-        }
+        let turn = if self.is_slow(attributes) { self.wait_for_turn(attributes.caller).boxed().await } else { None };
         let chain = self.chain.read().clone();
         if let Some(chain) = chain.filter(|_| !attributes.user.in_group(MASTERS)) {
+            // A webhook must not delay the other requests of the caller.
+            drop(turn);
             return self.decide_by(&chain, attributes).boxed().await;
         }
         let of_node = self.authorize_node(attributes);
         let decision = self.authorize_after(of_node.as_ref(), attributes);
+        drop(turn);
         match of_node {
             Some(Err(denial)) if !decision.allowed && denial.is_unrelated => {
                 match self.recheck(denial, attributes).boxed().await {
@@ -132,12 +133,11 @@ impl Authorizer {
         if has_chain {
             return self.decide(attributes).boxed().await.allowed;
         }
-        if self.is_slow(attributes) {
-            self.wait_for_turn(attributes.caller).boxed().await;
-        }
+        let turn = if self.is_slow(attributes) { self.wait_for_turn(attributes.caller).boxed().await } else { None };
         if self.allows(attributes) {
             return true;
         }
+        drop(turn);
         let (Some(nodes), Some(node)) = (self.nodes(), attributes.user.node_name()) else { return false };
         match nodes.authorize(node, attributes) {
             // A concurrent request has decoded the pod.
@@ -153,10 +153,11 @@ impl Authorizer {
             || (!user.in_group(MASTERS) && self.policy.read().is_slow(user, attributes.namespace))
     }
 
-    /// Lets the slow decisions of a caller continue one by one, and other tasks run between them.
-    async fn wait_for_turn(&self, caller: &UserInfo) {
-        let _turn = self.slow_turns.take(caller, Duration::MAX).await;
+    /// Lets the slow decisions of a caller continue one by one, and other tasks run between them. The turn ends when the result is dropped.
+    async fn wait_for_turn(&self, caller: &UserInfo) -> Option<tokio::sync::OwnedSemaphorePermit> {
+        let turn = self.slow_turns.take(caller, Duration::MAX).await;
         tokio::task::yield_now().await;
+        turn.ok()
     }
 
     /// A kubelet can learn of a new pod before the pod cache of this server does, so its requests are denied only after the cache
