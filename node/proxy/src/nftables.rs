@@ -114,11 +114,17 @@ impl Nftables {
     }
 }
 
-/// The number of elements for the routes of one Service. Its routes share hairpins and sets of source ranges.
+/// The cost of the routes of one Service: 1 per element, and more per chain. Its routes share hairpins and sets of source ranges.
 pub(crate) fn cost<'a>(routes: impl Iterator<Item = &'a Route> + Clone) -> usize {
+    /// Each chain slows down every later call of `nft`, also for other tables. [`crate::affinity`] limits the chains for affinity.
+    const CHAIN_COST: usize = 25;
     let hairpins: HashSet<_> = routes.clone().flat_map(local_ips).collect();
     let ranges: HashSet<_> = routes.clone().flat_map(|route| route.sources.iter().flatten()).collect();
-    let own = |route: &Route| 2 + usize::from(route.external.is_some()) + route.all_backends().count();
+    let own = |route: &Route| {
+        let maps = 1 + usize::from(route.external.is_some());
+        let chains = if route.sources.is_some() { maps } else { 0 };
+        1 + maps + chains * CHAIN_COST + route.all_backends().count()
+    };
     // A range has an element for each end.
     routes.map(own).sum::<usize>() + hairpins.len() + 2 * ranges.len()
 }

@@ -151,6 +151,20 @@ fn the_iptables_chains_of_a_namespace_are_limited() {
 }
 
 #[test]
+fn the_nftables_chains_for_source_ranges_are_limited() {
+    let Some(lab) = Lab::new("filter-chains") else { return };
+    let mut node = Node::new(&lab, Mode::Nftables);
+    let ports: Vec<_> = (101..=200).map(|port| json!({"port": port})).collect();
+    for (number, served) in [(1, 3_100), (2, 3_100), (3, 3_100), (4, 3_100), (5, 100)] {
+        let points: Vec<_> = (1..=30).map(|host| json!({"ip": format!("198.18.{number}.{host}")})).collect();
+        let spec = json!({"type": "LoadBalancer", "clusterIPs": [format!("10.96.1.{number}")], "ports": ports,
+            "loadBalancerSourceRanges": ["192.0.2.0/24", "203.0.113.0/24"]});
+        let service = json!({"spec": spec, "status": {"loadBalancer": {"ingress": points}}});
+        assert_eq!(node.changed_routes("a", &format!("web-{number}"), service), served, "{number}");
+    }
+}
+
+#[test]
 fn a_service_beyond_the_limit_keeps_and_reserves_only_its_cluster_ip_and_node_ports() {
     let Some(lab) = Lab::new("partial") else { return };
     let mut node = Node::new(&lab, Mode::Iptables);
