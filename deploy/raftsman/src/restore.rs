@@ -5,6 +5,7 @@
 mod settings;
 mod staging;
 
+use crate::backup::regular::{ID_FILE, write_id};
 use crate::backup::{SETTINGS_FILE, attached, warn_if_incomplete, warn_if_keys_are_lacking};
 use crate::config;
 use anyhow::{Context, Result, bail};
@@ -85,6 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         warnings.extend(settings.missing_paths(&arguments.data_dir, &files));
         let text = settings.adapted(&arguments.data_dir, &name, initial_cluster)?;
         crate::files::write_private(&staging.path().join(SETTINGS_FILE), text.as_bytes())?;
+        write_id(&staging.path().join(ID_FILE), rand::random())?;
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
     warn_if_keys_are_lacking(&files);
@@ -157,6 +159,19 @@ mod tests {
         assert_eq!(crate::files::read_private(&new.join("pki/audit-policy-file")).unwrap(), "policy");
         assert!(!lost.exists(), "a restore writes only to its data directory");
         assert_eq!(config::Settings::read(&new.join(SETTINGS_FILE)).unwrap().audit_policy_file, Some(lost));
+    }
+
+    #[test]
+    fn no_empty_cluster_begins_if_a_mount_hides_the_restored_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let [old, new, backup] = ["old", "new", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&old);
+        run(&["backup", "save"], [&backup, &old]);
+        run(&["restore"], [&backup, &new]);
+        std::fs::remove_dir_all(new.join("store")).unwrap();
+        let config = config::Settings::read(&new.join(SETTINGS_FILE)).unwrap().resolve().unwrap();
+        let error = crate::server::lost_store::check_lost_store(&config).unwrap_err();
+        assert!(error.to_string().contains("mount it or put it back"), "{error:#}");
     }
 
     #[test]

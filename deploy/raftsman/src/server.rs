@@ -11,7 +11,7 @@ mod elections;
 mod encryption;
 pub(crate) mod etcd;
 mod expiry;
-mod lost_store;
+pub(crate) mod lost_store;
 mod network;
 pub(crate) mod nodes;
 #[cfg(test)]

@@ -28,7 +28,7 @@ const BYTES_PER_SECOND_MAX: u64 = 32 << 20;
 /// the store rejects writes (`store::config`).
 const RESERVE_BYTES: RangeInclusive<u64> = 1 << 30..=2 << 30;
 pub(crate) const EXTENSION: &str = ".backup";
-/// File in the data directory with the random ID in the names of its backups. It is not restored.
+/// File in the data directory with the random ID in the names of its backups. A restore writes a new one.
 /// The ID of the cluster is not enough: all clusters that begin with the same `--initial-cluster` share it.
 pub(crate) const ID_FILE: &str = "backup-id";
 /// Labels that take the place of the time in the names of failed backups.
@@ -231,12 +231,16 @@ fn read_or_create_id(path: &Path) -> u32 {
         return id;
     }
     let id = rand::random();
-    if let Err(error) = files::write_private(path, format!("{id:08x}\n").as_bytes()) {
+    if let Err(error) = write_id(path, id) {
         tracing::warn!(
             "failed to save the backup ID: {error:#}; backups of this run will not be removed after a restart"
         );
     }
     id
+}
+
+pub(crate) fn write_id(path: &Path, id: u32) -> Result<()> {
+    files::write_private(path, format!("{id:08x}\n").as_bytes())
 }
 
 fn check_space(dir: &Path, bytes: u64) -> Result<()> {

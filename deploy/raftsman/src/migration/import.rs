@@ -6,6 +6,7 @@ mod objects;
 mod versions;
 
 use crate::backup::SETTINGS_FILE;
+use crate::backup::regular::{ID_FILE, write_id};
 use crate::config::Settings;
 use crate::files;
 use crate::restore::Staging;
@@ -65,6 +66,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
         files::write_private(&pki.encryption_file(), text.as_bytes())?;
     }
     files::write_private(&staging.path().join(SETTINGS_FILE), config.settings_toml.as_bytes())?;
+    write_id(&staging.path().join(ID_FILE), rand::random())?;
     let restored = create_store(contents, &config.name, staging.path())?;
     staging.commit().context("the imported data cannot be moved to its place")?;
 

@@ -1,6 +1,5 @@
 //! Keeps a server that has lost its store from beginning an empty cluster, which would remove all pods and, in time, all backups.
 
-use crate::backup::SETTINGS_FILE;
 use crate::backup::regular::{EXTENSION, ID_FILE};
 use crate::config::Config;
 use crate::{join, kubeconfig};
@@ -10,6 +9,7 @@ use std::path::{Path, PathBuf};
 /// Paths that show that a server has run here. Step 2 of `deploy/RESTORE.md` leaves only the folders.
 fn traces(data_dir: &Path, backup_dir: Option<&Path>) -> Vec<String> {
     // The first start writes the kubeconfig last. With the old ID, a new cluster would remove the old backups in `--backup-dir`.
+    // A restore and an import write an ID, too, because a mount can hide their store.
     let files = [kubeconfig::path(data_dir), data_dir.join(ID_FILE)].into_iter().filter(|file| file.exists());
     let has_entries = |folder: &PathBuf| {
         folder.read_dir().is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found"))
@@ -31,7 +31,7 @@ pub(crate) fn has_store(data_dir: &Path) -> bool {
 }
 
 /// Rejects a used data directory in which the start would create an empty cluster.
-pub(super) fn check_lost_store(config: &Config) -> Result<()> {
+pub(crate) fn check_lost_store(config: &Config) -> Result<()> {
     // A server that has joined never creates a cluster. If only some files of the store are lost, the store itself detects that.
     if config.has_joined || has_store(&config.data_dir) {
         return Ok(());
@@ -42,12 +42,7 @@ pub(super) fn check_lost_store(config: &Config) -> Result<()> {
          or see `raftsman import --help`",
         config.data_dir.display()
     );
-    let mut traces = traces(&config.data_dir, Some(&config.backups.dir));
-    // A restore writes this file, and a mount can hide its store. The first start writes it only after it has created the store.
-    let settings = config.data_dir.join(SETTINGS_FILE);
-    if settings.exists() && config.data_dir.join("store").is_dir() {
-        traces.push(settings.display().to_string());
-    }
+    let traces = traces(&config.data_dir, Some(&config.backups.dir));
     ensure!(
         traces.is_empty(),
         "{} is missing or empty, but a server has run here: mount it or put it back, or run `raftsman member replace` on another \

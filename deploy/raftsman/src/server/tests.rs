@@ -251,13 +251,11 @@ fn the_advice_for_an_empty_cluster_includes_its_clients() {
 }
 
 #[test]
-fn no_empty_cluster_begins_if_a_mount_hides_the_restored_store() {
+fn settings_and_a_mount_point_for_the_store_do_not_prevent_the_first_start() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("settings.toml"), "").unwrap();
-    super::check_lost_store(&config(folder.path())).expect("an operator can write this file before the first start");
     std::fs::create_dir(folder.path().join("store")).unwrap();
-    let error = super::check_lost_store(&config(folder.path())).unwrap_err();
-    assert!(error.to_string().contains("mount it or put it back"), "{error:#}");
+    super::check_lost_store(&config(folder.path())).unwrap();
 }
 
 #[test]
