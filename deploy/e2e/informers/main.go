@@ -3,8 +3,9 @@
 // The arguments are the kubeconfigs of the servers of one cluster. The program reads commands from its standard input, and prints one
 // line for each. It ends with an error as soon as an informer has a wrong view or an acknowledged write is missing.
 //
-//	check    pauses the writers until all informers have the objects of a consistent list
-//	forget   stops expecting the writes that were acknowledged so far, before the restore of a backup
+//	check     waits for a write of each writer, and then pauses them until all informers have the objects of a consistent list
+//	backup    records the writes that were acknowledged so far, before a backup is saved
+//	restore   expects only the recorded writes from now on, before that backup is restored
 package main
 
 import (
@@ -12,6 +13,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -54,17 +56,19 @@ func main() {
 		}
 	}
 
+	var saved map[string]int
 	for commands := bufio.NewScanner(os.Stdin); commands.Scan(); {
-		load.pause.Lock()
 		switch commands.Text() {
 		case "check":
-			compare(client(configs[0], false), views, load)
-		case "forget":
-			load.forget()
+			load.waitForWrites()
+			load.paused(func() { compare(client(configs[0], false), views, load) })
+		case "backup":
+			load.paused(func() { saved = maps.Clone(load.acknowledged) })
+		case "restore":
+			load.paused(func() { load.acknowledged = saved })
 		default:
 			log.Fatalf("unknown command %q", commands.Text())
 		}
-		load.pause.Unlock()
 		fmt.Printf("%d writes acknowledged, %d events, %d lists\n", load.count.Load(), events.Load(), lists.Load())
 	}
 }
@@ -89,11 +93,11 @@ func client(config *rest.Config, usesProtobuf bool) corev1.ConfigMapInterface {
 }
 
 // compare waits until all views have the objects of a list. It lists again and again, because a write that timed out can be applied late.
-func compare(maps corev1.ConfigMapInterface, views []*view, load *writers) {
-	attempt := func() error {
+func compare(client corev1.ConfigMapInterface, views []*view, load *writers) {
+	eventually(func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 		defer cancel()
-		list, err := maps.List(ctx, metav1.ListOptions{})
+		list, err := client.List(ctx, metav1.ListOptions{})
 		if err != nil {
 			return err
 		}
@@ -104,7 +108,11 @@ func compare(maps corev1.ConfigMapInterface, views []*view, load *writers) {
 			}
 		}
 		return nil
-	}
+	})
+}
+
+// eventually repeats an attempt until it succeeds. It ends the program after checkTimeout.
+func eventually(attempt func() error) {
 	deadline := time.Now().Add(checkTimeout)
 	for err := attempt(); err != nil; err = attempt() {
 		if time.Now().After(deadline) {

@@ -40,18 +40,26 @@ func startView(name string, client corev1.ConfigMapInterface, streams bool, sele
 	if err != nil {
 		log.Fatal(err)
 	}
-	// The counters that watches have reported since the last list.
+	// The counters that the last list and the watches after it have reported.
 	var counters atomic.Pointer[sync.Map]
 	beginList := func() {
 		lists.Add(1)
 		counters.Store(new(sync.Map))
 	}
+	v := &view{name: name, selector: parsed, versions: map[string]int64{}}
 	source := &cache.ListWatch{
 		ListWithContextFunc: func(ctx context.Context, options metav1.ListOptions) (runtime.Object, error) {
+			// client-go falls back to a list without an error. That is expected only during faults, which begin after the first check.
+			if streams && !v.informer.HasSynced() {
+				log.Fatalf("%s: the first streaming list has failed", name)
+			}
 			options.LabelSelector = selector
 			list, err := client.List(ctx, options)
 			if err == nil {
 				beginList()
+				for _, object := range list.Items {
+					counters.Load().Store(object.UID, counter(&object))
+				}
 			}
 			return list, err
 		},
@@ -67,17 +75,16 @@ func startView(name string, client corev1.ConfigMapInterface, streams bool, sele
 			return watch.Filter(stream, findGaps(name, counters.Load())), nil
 		},
 	}
-	informer := cache.NewSharedIndexInformer(cache.ToListWatcherWithWatchListSemantics(source, listMode{streams}), &v1.ConfigMap{}, 0, nil)
-	v := &view{name: name, selector: parsed, informer: informer, versions: map[string]int64{}}
+	v.informer = cache.NewSharedIndexInformer(cache.ToListWatcherWithWatchListSemantics(source, listMode{streams}), &v1.ConfigMap{}, 0, nil)
 	handler := cache.ResourceEventHandlerFuncs{
 		AddFunc:    func(object any) { v.observe(object, true) },
 		UpdateFunc: func(_, object any) { v.observe(object, false) },
 		DeleteFunc: v.observeDeletion,
 	}
-	if _, err := informer.AddEventHandler(handler); err != nil {
+	if _, err := v.informer.AddEventHandler(handler); err != nil {
 		log.Fatal(err)
 	}
-	go informer.RunWithContext(context.Background())
+	go v.informer.RunWithContext(context.Background())
 	return v
 }
 

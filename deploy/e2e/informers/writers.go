@@ -32,6 +32,8 @@ type writers struct {
 	// Each writer holds this for reading during its requests.
 	pause sync.RWMutex
 	count atomic.Int64
+	// Set by each acknowledged write, by the index of the writer.
+	hasWritten []atomic.Bool
 
 	lock sync.Mutex
 	// The highest acknowledged counter of each permanent ConfigMap.
@@ -39,7 +41,7 @@ type writers struct {
 }
 
 func startWriters(configs []*rest.Config) *writers {
-	w := &writers{acknowledged: map[string]int{}}
+	w := &writers{acknowledged: map[string]int{}, hasWritten: make([]atomic.Bool, len(configs))}
 	// Created first, so that every backup has them.
 	for index, maps := 0, client(configs[0], true); index < names; index++ {
 		object := &v1.ConfigMap{Data: map[string]string{"counter": "1"}}
@@ -49,10 +51,10 @@ func startWriters(configs []*rest.Config) *writers {
 		}
 		w.acknowledged[object.Name] = 1
 	}
-	for _, config := range configs {
+	for index, config := range configs {
 		go func(maps corev1.ConfigMapInterface) {
 			for range time.Tick(writeInterval) {
-				w.write(maps)
+				w.write(index, maps)
 			}
 		}(client(config, true))
 	}
@@ -60,7 +62,7 @@ func startWriters(configs []*rest.Config) *writers {
 }
 
 // write changes a random ConfigMap. Requests fail during faults, so errors are ignored.
-func (w *writers) write(maps corev1.ConfigMapInterface) {
+func (w *writers) write(index int, maps corev1.ConfigMapInterface) {
 	w.pause.RLock()
 	defer w.pause.RUnlock()
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
@@ -92,6 +94,7 @@ func (w *writers) write(maps corev1.ConfigMapInterface) {
 		return
 	}
 	w.count.Add(1)
+	w.hasWritten[index].Store(true)
 	if isPermanent(name) {
 		w.lock.Lock()
 		defer w.lock.Unlock()
@@ -110,11 +113,26 @@ func (w *writers) checkList(objects []v1.ConfigMap) {
 	}
 }
 
-// forget expects only that the permanent ConfigMaps exist. The writers must be paused.
-func (w *writers) forget() {
-	for name := range w.acknowledged {
-		w.acknowledged[name] = 1
+// waitForWrites waits until each writer has got a new acknowledgement.
+func (w *writers) waitForWrites() {
+	for index := range w.hasWritten {
+		w.hasWritten[index].Store(false)
 	}
+	eventually(func() error {
+		for index := range w.hasWritten {
+			if !w.hasWritten[index].Load() {
+				return fmt.Errorf("all writes of client %d fail", index)
+			}
+		}
+		return nil
+	})
+}
+
+// paused runs a function while no request of a writer is under way.
+func (w *writers) paused(run func()) {
+	w.pause.Lock()
+	defer w.pause.Unlock()
+	run()
 }
 
 func checkCounter(name string, found, acknowledged int) {

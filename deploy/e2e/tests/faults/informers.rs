@@ -73,12 +73,13 @@ async fn run(servers: &mut Servers, network: &Network, program: &Path, duration:
     run_until(servers, &mut clients, duration.mul_f64(BACKUP_AFTER)).await?;
     let backup = program.with_file_name("backup");
     let backup = backup.to_str().context("the path is not UTF-8")?;
+    clients.send("backup")?;
     servers.run(0, &["backup", "save", backup])?;
     // The restore undoes the writes of these rounds.
     run_until(servers, &mut clients, Duration::ZERO).await?;
 
     servers.kill_together(0..MEMBERS)?;
-    clients.send("forget")?;
+    clients.send("restore")?;
     servers.restore(backup)?;
     (0..MEMBERS).try_for_each(|index| servers.start(index))?;
     servers.leader().await?;
