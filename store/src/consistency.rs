@@ -4,9 +4,8 @@
 //! and have deleted the rows before it. That takes a small part of the time between two compactions.
 //!
 //! A wrong row can change the outcome of transactions, and so the revisions of its member. That member then seems to lag forever. So if
-//! the hashes give no verdict, the leader compares the revisions after the same entry of the log.
+//! the rows give no verdict, the leader compares the revisions of all members after the same entry of the log.
 
-use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -97,20 +96,19 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     };
     let findings = replica.compare(&piece, own).await;
     let verdict = match judge(&findings) {
-        Verdict::Unclear => judge_by_counters(&findings, own, &diverged(replica, &findings).await),
+        Verdict::Unclear => judge_revisions(replica).await,
         verdict => verdict,
     };
+    let has_other_hash = findings.iter().any(|(_, finding)| matches!(finding, Finding::Hash(hash) if *hash != own));
     let is_confirmed = progress.confirm(&verdict);
     let is_damaged = matches!(verdict, Verdict::Damaged(_));
     match verdict {
         Verdict::Equal => {}
         Verdict::Unclear if progress.attempts < ATTEMPTS_MAX => return false,
-        Verdict::Unclear if has_other_hash(&findings, own) => {
-            tracing::error!(
-                "the members have different databases, and too few respond to show which one is right: save a backup of each \
-                 member before you start or add another one"
-            );
-        }
+        Verdict::Unclear if has_other_hash => tracing::error!(
+            "the members have different databases, and too few respond to show which one is right: save a backup of each member \
+             before you start or add another one"
+        ),
         Verdict::Unclear => tracing::debug!(?piece, "skipped a part of the history"),
         Verdict::Damaged(_) | Verdict::Split if !is_confirmed => return false,
         Verdict::Damaged(members) => {
@@ -130,11 +128,10 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
     piece.is_last && !is_damaged
 }
 
-/// The members without a hash whose revisions differ from those of the leader, with their compacted revisions.
-async fn diverged(replica: &Replica, findings: &[(u64, Finding)]) -> BTreeMap<u64, i64> {
-    let unknown = findings.iter().filter(|(_, finding)| *finding == Finding::Unknown);
-    let compared = unknown.map(|(id, _)| async { Some((*id, replica.differing_counters(*id).await?.compacted)) });
-    join_all(compared).await.into_iter().flatten().collect()
+/// Different revisions show damage, but equal ones do not show that the rows are equal.
+async fn judge_revisions(replica: &Replica) -> Verdict {
+    let verdict = replica.compare_revisions().await.map(|findings| judge(&findings));
+    verdict.filter(|verdict| *verdict != Verdict::Equal).unwrap_or(Verdict::Unclear)
 }
 
 /// The damaged members that this one, `own`, can do something about now. If its own database is damaged, it must not copy it to
@@ -225,27 +222,6 @@ fn judge(findings: &[(u64, Finding)]) -> Verdict {
     }
 }
 
-/// Like [`judge`], but the `diverged` members differ from the leader, whose hash is `own`. Those with the same compacted revision count
-/// as equal. If that is wrong, an intact leader is suspended; the next leader then compares their hashes.
-fn judge_by_counters(findings: &[(u64, Finding)], own: u32, diverged: &BTreeMap<u64, i64>) -> Verdict {
-    let with_counters = |(id, finding): &(u64, Finding)| {
-        // Any value serves as the hash that is not `own`, and depends only on the compacted revision.
-        (
-            *id,
-            diverged.get(id).map_or(*finding, |compacted| Finding::Hash(own ^ (*compacted as u32).wrapping_shl(1) ^ 1)),
-        )
-    };
-    match judge(&findings.iter().map(with_counters).collect::<Vec<_>>()) {
-        // A diverged member may have the database of a member that has sent its hash.
-        Verdict::Split if has_other_hash(findings, own) => Verdict::Unclear,
-        verdict => verdict,
-    }
-}
-
-fn has_other_hash(findings: &[(u64, Finding)], own: u32) -> bool {
-    findings.iter().any(|(_, finding)| matches!(finding, Finding::Hash(hash) if *hash != own))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -273,22 +249,6 @@ mod tests {
             let numbered: Vec<_> = (0..).zip(findings.iter().copied()).collect();
             assert_eq!(judge(&numbered), expected, "{findings:?}");
         }
-    }
-
-    #[test]
-    fn members_whose_revisions_differ_count_like_members_with_another_hash() {
-        use Finding::{Hash, Unknown};
-        let check = |findings: &[Finding], diverged: &[(u64, i64)], expected: Verdict| {
-            let numbered: Vec<_> = (0..).zip(findings.iter().copied()).collect();
-            let verdict = judge_by_counters(&numbered, 1, &diverged.iter().copied().collect());
-            assert_eq!(verdict, expected, "{findings:?} {diverged:?}");
-        };
-        check(&[Hash(1), Hash(1), Unknown], &[], Verdict::Unclear);
-        check(&[Hash(1), Hash(1), Unknown], &[(2, 0)], Verdict::Damaged(vec![2]));
-        check(&[Hash(1), Unknown, Unknown], &[(1, 7), (2, 7)], Verdict::Damaged(vec![0]));
-        check(&[Hash(1), Unknown, Unknown], &[(2, 7)], Verdict::Unclear);
-        check(&[Hash(1), Hash(2), Unknown], &[(2, 7)], Verdict::Unclear);
-        check(&[Hash(1), Unknown], &[(1, 7)], Verdict::Split);
     }
 
     #[test]

@@ -7,12 +7,14 @@ mod hash;
 mod piece;
 mod range;
 mod read_txn;
+mod recent;
 #[cfg(test)]
 pub(crate) mod recorded_bugs;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use piece::{Counters, Piece};
+pub(crate) use piece::Piece;
+use recent::RecentRevisions;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prometheus::Histogram;
@@ -63,6 +65,7 @@ pub(crate) struct State {
     alarmed: AtomicBool,
     /// Set from the detection of damage until the member has resumed with another database.
     suspended: watch::Sender<Option<Suspension>>,
+    recent: RecentRevisions,
     /// Number of suspensions since the start.
     suspensions: AtomicU64,
     /// Cancelled by [`Self::abandon`].
@@ -152,7 +155,10 @@ impl State {
         let mut mvcc = recovered.mvcc;
         mvcc.set_load_previous(false);
         let position = Position { last: recovered.last, membership: recovered.membership };
+        let recent = RecentRevisions::default();
+        recent.record(position.last, &mvcc);
         Ok(Self {
+            recent,
             cluster_version: AtomicU8::new(mvcc.cluster_version()),
             flushed: Mutex::new(position.clone()),
             alarmed: AtomicBool::new(!mvcc.alarms().is_empty()),
@@ -176,6 +182,10 @@ impl State {
 
     pub(crate) fn hub(&self) -> &Hub {
         &self.hub
+    }
+
+    pub(crate) fn recent(&self) -> &RecentRevisions {
+        &self.recent
     }
 
     pub(crate) fn backend(&self) -> &Backend {
@@ -428,9 +438,9 @@ impl State {
             self.cluster_version.store(mvcc.cluster_version(), Ordering::Relaxed);
             entry.changes = pending.into_changes();
             probe::applied(position, commands, &entry.changes, mvcc.meta());
-            // Under the lock, for `Self::counters`.
-            self.position.write().last = Some(position);
+            self.recent.record(Some(position), &mvcc);
         }
+        self.position.write().last = Some(position);
         if compacted {
             self.compactions.send_modify(|count| *count += 1);
         }
@@ -453,6 +463,7 @@ impl State {
             batch.applied(position.into(), mvcc.meta());
             batch.commit()?;
             probe::applied(position, &[], &[], mvcc.meta());
+            self.recent.record(Some(position), &mvcc);
         }
         let mut current = self.position.write();
         current.last = Some(position);
@@ -491,6 +502,8 @@ impl State {
             // Locked until the database has changed: a flush of the old one may end now.
             let mut flushed = self.flushed.lock();
             *flushed = position.clone();
+            self.recent.clear();
+            self.recent.record(position.last, &mvcc);
             *self.position.write() = position;
             self.cluster_version.store(mvcc.cluster_version(), Ordering::Relaxed);
             self.alarmed.store(!mvcc.alarms().is_empty(), Ordering::Relaxed);

@@ -1,7 +1,6 @@
 //! Hashes of parts of the history, with which the members compare their databases.
 
 use crc32c::crc32c_append;
-use serde::{Deserialize, Serialize};
 use std::io;
 use store_mvcc::Revision;
 
@@ -24,28 +23,7 @@ pub(crate) struct Piece {
     pub(crate) is_last: bool,
 }
 
-/// The revisions of a member after an entry of the log. They are the same on all intact members, and never decrease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counters {
-    pub(crate) index: u64,
-    pub(crate) revision: i64,
-    pub(crate) compacted: i64,
-}
-
-impl Counters {
-    /// True if this member has applied all entries of the other one, but lacks some of their effects. One of the two is damaged.
-    pub(crate) fn lacks_changes_of(&self, other: &Self) -> bool {
-        self.index >= other.index && (self.revision < other.revision || self.compacted < other.compacted)
-    }
-}
-
 impl State {
-    pub(crate) fn counters(&self) -> Counters {
-        let mvcc = self.mvcc();
-        let index = self.position.read().last.map_or(0, |id| id.index);
-        Counters { index, revision: mvcc.revision(), compacted: mvcc.compacted_revision() }
-    }
-
     /// The part that begins at `from`, and its hash. `None` while compacted rows are being deleted. Blocks.
     pub(crate) fn next_piece(&self, from: Revision) -> io::Result<Option<(Piece, u32)>> {
         let Some((compacted, revision)) = self.comparable() else { return Ok(None) };

@@ -62,7 +62,8 @@ pub(crate) enum Step {
     Selected(Vec<Selected>),
     /// Everything up to the announced revision was delivered.
     AtEnd,
-    /// The next revisions are compacted, or the database was found damaged. Contains the first revision that can still be watched.
+    /// The next revisions are compacted, or the database was found damaged. Contains the `compact_revision` for the client: the first
+    /// revision that can still be watched or, after damage, one beyond all that the client has seen.
     Compacted(i64),
 }
 

@@ -14,14 +14,14 @@ use super::Replica;
 use crate::peer::{Method, Target};
 use crate::raft::codec;
 use crate::raft::snapshot::{self, SendError};
-use crate::state::{Counters, Piece};
+use crate::state::Piece;
 
 /// How long another member may take to hash a part of its database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long another member may take to report if it is suspended.
 const SUSPENSION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a member waits until it has applied an entry, before it reads its counters anyway.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long another member may take to apply an entry and report its revisions.
+const REVISIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A question to another member.
 #[derive(Serialize, Deserialize)]
@@ -33,8 +33,8 @@ enum Question {
     /// The response is [`Finding::Damaged`] if the member is suspended, otherwise [`Finding::Unknown`]. Older releases reject this
     /// question.
     IsSuspended,
-    /// The response is the [`Counters`] of the member after this entry or a later one. Older releases reject this question.
-    Counters { index: u64 },
+    /// The hash of the current and the compacted revision after an entry of the log. Older releases reject this question.
+    Revisions { index: u64 },
 }
 
 /// A member's response to a comparison.
@@ -52,7 +52,18 @@ impl Replica {
     pub(crate) async fn compare(&self, piece: &Piece, own: u32) -> Vec<(u64, Finding)> {
         let pair = |revision: Revision| (revision.main, revision.sub);
         let question = Question::Hash { from: pair(piece.from), to: pair(piece.to), compacted: piece.compacted };
-        let question = codec::encode(&question);
+        self.ask_all(&question, own, HASH_TIMEOUT).await
+    }
+
+    /// Compares the revisions after the last applied entry with all other members.
+    pub(crate) async fn compare_revisions(&self) -> Option<Vec<(u64, Finding)>> {
+        let index = self.state.applied_index();
+        let own = self.state.recent().hash_at(index)?;
+        Some(self.ask_all(&Question::Revisions { index }, own, REVISIONS_TIMEOUT).await)
+    }
+
+    async fn ask_all(&self, question: &Question, own: u32, timeout: Duration) -> Vec<(u64, Finding)> {
+        let question = codec::encode(question);
         join_all(self.members().into_iter().map(|(id, node, _)| {
             let question = question.clone();
             async move {
@@ -60,27 +71,11 @@ impl Replica {
                     return (id, Finding::Hash(own));
                 }
                 let target = Target { id, urls: node.peer_urls };
-                let reply = self.transport.call(&target, Method::Compare, question, HASH_TIMEOUT).await;
+                let reply = self.transport.call(&target, Method::Compare, question, timeout).await;
                 (id, reply.ok().and_then(|reply| codec::decode(&reply).ok()).unwrap_or(Finding::Unknown))
             }
         }))
         .await
-    }
-
-    /// Compares the revisions with those of another member. Returns its counters if they prove that one of the two is damaged.
-    pub(crate) async fn differing_counters(&self, id: u64) -> Option<Counters> {
-        let (_, node, _) = self.members().into_iter().find(|(member, ..)| *member == id)?;
-        let (target, before) = (Target { id, urls: node.peer_urls }, self.state.counters());
-        let question = codec::encode(&Question::Counters { index: before.index });
-        let reply = self.transport.call(&target, Method::Compare, question, HASH_TIMEOUT).await.ok()?;
-        let other: Counters = codec::decode(&reply).ok()?;
-        let after = self.counters_after(other.index).await;
-        (other.lacks_changes_of(&before) || after.lacks_changes_of(&other)).then_some(other)
-    }
-
-    async fn counters_after(&self, index: u64) -> Counters {
-        let _ = tokio::time::timeout(APPLY_TIMEOUT, self.state.wait_applied(index)).await;
-        self.state.counters()
     }
 
     /// Asks the other voters whose ids match `filter` if any has an intact database. `None` if none of them responds.
@@ -108,7 +103,12 @@ impl Replica {
             }
             Question::Hash { .. } | Question::IsSuspended if self.state.is_suspended() => Finding::Damaged,
             Question::IsSuspended => Finding::Unknown,
-            Question::Counters { index } => return Ok(codec::encode(&self.counters_after(index).await)),
+            Question::Revisions { index } => {
+                let _ = tokio::time::timeout(REVISIONS_TIMEOUT, self.state.wait_applied(index)).await;
+                // Not `Damaged`: equal revisions of the others are no reason to copy the leader's database to a suspended member.
+                let hash = self.state.recent().hash_at(index).filter(|_| !self.state.is_suspended());
+                hash.map_or(Finding::Unknown, Finding::Hash)
+            }
             Question::Hash { from, to, compacted } => {
                 let (from, to) = (Revision::new(from.0, from.1), Revision::new(to.0, to.1));
                 let (state, piece) = (Arc::clone(&self.state), Piece { from, to, compacted, is_last: false });
