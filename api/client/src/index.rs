@@ -143,7 +143,7 @@ impl<K: Cached> Index<K> {
         self.len() == 0
     }
 
-    /// Stores an object and returns the change, or `None` if uid and resourceVersion are the same as before.
+    /// Stores an object and returns the change, or `None` if the object is the same as before.
     pub(crate) fn apply(&self, new: &Arc<K>) -> Option<Delta<K>> {
         let old = self.inner.write().put(new);
         change(old, new)

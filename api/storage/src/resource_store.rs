@@ -74,7 +74,7 @@ impl ResourceStore {
         self.hub.encryption.of(&self.resource).is_configured()
     }
 
-    /// True if watches get no events, because the store's member has lost its leader.
+    /// True if watches get no events, because the store's member has lost its leader or is suspended.
     pub fn has_lost_leader(&self) -> bool {
         self.hub.store.has_lost_leader()
     }

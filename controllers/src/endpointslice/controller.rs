@@ -120,7 +120,10 @@ impl Controller {
         let mut wanted = plan::wanted(&service, &pods, |node| self.zone(node));
         self.add_hints(&key, &service, &mut wanted);
         if wanted.len() > plan::groups_max(&service) {
-            errors.push("some endpoints are left out: too many labels, ports and different port numbers".to_owned());
+            errors.push(
+                "some endpoints are left out: the pods have too many different port numbers for a Service of this size"
+                    .to_owned(),
+            );
         }
         let mut plan = plan::plan(&service, wanted, &slices);
         plan.create.iter_mut().chain(&mut plan.update).for_each(|slice| set_trigger_time(&mut slice.metadata, changed));

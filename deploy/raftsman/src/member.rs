@@ -2,7 +2,7 @@
 
 pub(crate) mod socket;
 
-use crate::join::server::TTL_MAX;
+use crate::join::server::check_ttl;
 use crate::pki::Pki;
 use crate::server::authorities::Progress;
 use crate::version::Output;
@@ -158,8 +158,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 fn invite(ttl: &str) -> Result<Request> {
     match crate::config::parse_duration("--ttl", ttl)? {
         Duration::ZERO => bail!("--ttl: a token must be valid for some time"),
-        ttl if ttl > TTL_MAX => bail!("--ttl: a token is valid for at most {} h", TTL_MAX.as_secs() / 3600),
-        ttl => Ok(Request::Invite { ttl_seconds: ttl.as_secs() }),
+        ttl => check_ttl(ttl).map(|()| Request::Invite { ttl_seconds: ttl.as_secs() }),
     }
 }
 

@@ -31,8 +31,7 @@ const BATCHES_MAX: usize = 64;
 enum End {
     /// The connection broke; resume after the last applied revision.
     Broken,
-    /// The store has compacted the next revision, or has found its database damaged; list again. Contains the first revision that can
-    /// be watched.
+    /// The store has compacted the next revision, or has found its database damaged; list again. Contains its `compact_revision`.
     Compacted(i64),
 }
 

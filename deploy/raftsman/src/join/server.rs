@@ -33,7 +33,7 @@ use tokio_rustls::TlsAcceptor;
 /// Tokens that are valid at the same time.
 const TOKENS_MAX: usize = 16;
 /// Longest time for which a token is valid.
-pub(crate) const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Connections at the same time.
 const CONNECTIONS_MAX: usize = 64;
 /// Time for a connection from its begin to its end. The store may need some seconds to add a member.
@@ -113,7 +113,7 @@ impl Admission {
     /// # Errors
     /// The cluster has no quorum, this server has no address for others, there are too many valid tokens, or the port cannot be opened.
     pub(crate) async fn invite(self: &Arc<Self>, ttl: Duration) -> Result<(String, Token)> {
-        ensure!(ttl <= TTL_MAX, "a token is valid for at most {} h", TTL_MAX.as_secs() / 3600);
+        check_ttl(ttl)?;
         if let Err(error) = self.members.confirm_quorum().await {
             bail!(
                 "no server can join, because no quorum responded ({error}). Start the other servers, and run `raftsman member add` \
@@ -355,6 +355,12 @@ impl Invitations {
         let now = Instant::now();
         self.valid.retain(|invitation| invitation.expires > now);
     }
+}
+
+/// Fails if a token would be valid for too long.
+pub(crate) fn check_ttl(ttl: Duration) -> Result<()> {
+    ensure!(ttl <= TTL_MAX, "a token is valid for at most {} h", TTL_MAX.as_secs() / 3600);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -140,8 +140,7 @@ fn check_empty(target: &Path) -> Result<()> {
         if name != PARTIAL && name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
             bail!(
                 "{} is not empty: stop the server that uses it and move its content away, except for the folders node/, \
-                 images/ and backups/. If store/ is a mount point, unmount and remove it; after the restore, move the files of the new \
-                 store/ to its disk, and mount it again",
+                 images/ and backups/. If store/ is a mount point, see step 2 of deploy/RESTORE.md",
                 target.display()
             );
         }
