@@ -95,11 +95,12 @@ async fn compare(replica: &Arc<Replica>, progress: &mut Progress) -> bool {
         }
     };
     let findings = replica.compare(&piece, own).await;
+    let has_other_hash = findings.iter().any(|(_, finding)| matches!(finding, Finding::Hash(hash) if *hash != own));
     let verdict = match judge(&findings) {
-        Verdict::Unclear => judge_revisions(replica).await,
+        // The leader must not copy disputed rows to a member whose revisions differ.
+        Verdict::Unclear if !has_other_hash => judge_revisions(replica).await,
         verdict => verdict,
     };
-    let has_other_hash = findings.iter().any(|(_, finding)| matches!(finding, Finding::Hash(hash) if *hash != own));
     let is_confirmed = progress.confirm(&verdict);
     let is_damaged = matches!(verdict, Verdict::Damaged(_));
     match verdict {

@@ -111,6 +111,8 @@ async fn a_leader_whose_revisions_have_fallen_behind_is_repaired() {
     })
     .await;
     lead(&cluster, 2).await;
+    cluster.leader_besides(2).await;
+    lead(&cluster, 1).await;
     check_repaired(&cluster, 2).await;
 }
 
