@@ -1,4 +1,4 @@
-// Informers and writers of client-go, for the test in ../tests/faults/informers.rs.
+// Informers and writers of client-go, for ../examples/informers.rs.
 //
 // The arguments are the kubeconfigs of the servers of one cluster. The program reads commands from its standard input, and prints one
 // line for each. It ends with an error as soon as an informer has a wrong view or an acknowledged write is missing.

@@ -15,12 +15,12 @@ mod cluster;
 mod fault;
 #[path = "faults/history.rs"]
 mod history;
-#[path = "faults/informers.rs"]
-mod informers;
 #[path = "faults/load.rs"]
 mod load;
 #[path = "faults/network.rs"]
 mod network;
+#[path = "faults/settings.rs"]
+mod settings;
 
 use anyhow::{Context, Result, bail, ensure};
 use backup::Backup;
@@ -32,7 +32,7 @@ use load::{Client, Progress, Promise, Record};
 use network::{FIRST_GROUP, Network};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::str::FromStr;
+use settings::{BACKUP_AFTER, POLL_INTERVAL, RECOVERY_TIMEOUT, ROUNDS_BETWEEN_RECOVERIES, duration_and_seed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -41,33 +41,11 @@ use store_types::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 const CLIENTS: usize = 18;
-const SECONDS_DEFAULT: u64 = 20;
-/// Before one in this many rounds of faults, and before the chosen ones, every member must acknowledge writes.
-const ROUNDS_BETWEEN_RECOVERIES: u32 = 3;
-/// Debug builds on a busy machine are slow.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The backup is taken after this part of the time.
-const BACKUP_AFTER: f64 = 0.75;
 /// Revisions that stay in front of the compaction, for watchers that lag.
 const REVISIONS_KEPT: i64 = 2_000;
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of violations that a failed test prints.
 const VIOLATIONS_SHOWN_MAX: usize = 20;
-
-fn setting<T: FromStr<Err: std::error::Error + Send + Sync + 'static>>(name: &str, default: T) -> Result<T> {
-    match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name} is not a number")),
-        Err(_) => Ok(default),
-    }
-}
-
-fn duration_and_seed() -> Result<(Duration, u64)> {
-    let duration = Duration::from_secs(setting("RAFTSMAN_FAULTS_SECONDS", SECONDS_DEFAULT)?);
-    let seed = setting("RAFTSMAN_FAULTS_SEED", rand::random())?;
-    println!("RAFTSMAN_FAULTS_SEED={seed}");
-    Ok((duration, seed))
-}
 
 async fn until_all_acknowledge(members: &mut Members, progress: &Progress) -> Result<()> {
     let acknowledged = |index: usize| progress.acknowledged[index].load(Ordering::Relaxed);

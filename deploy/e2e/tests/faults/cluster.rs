@@ -1,7 +1,7 @@
 //! The processes that faults apply to: members of the store alone, or whole servers.
 
 use super::fault::MEMBERS;
-use super::{POLL_INTERVAL, RECOVERY_TIMEOUT};
+use super::settings::{POLL_INTERVAL, RECOVERY_TIMEOUT};
 use anyhow::{Context, Result, ensure};
 use e2e::{Members, Process, Servers};
 use serde_json::Value;

@@ -1,14 +1,25 @@
 //! Informers of client-go on three servers, during faults and the restore of a backup. The Go program in `informers/` has the checks.
+//!
+//! Run it by hand, as root: it needs Go, which `deploy/test` does not install. It has the faults and settings of `tests/faults.rs`.
 
-use super::cluster::Cluster;
-use super::fault::{Injector, MEMBERS};
-use super::network::{FIRST_GROUP, Network};
-use super::{BACKUP_AFTER, ROUNDS_BETWEEN_RECOVERIES, duration_and_seed};
+#[path = "../tests/faults/cluster.rs"]
+mod cluster;
+#[path = "../tests/faults/fault.rs"]
+mod fault;
+#[path = "../tests/faults/network.rs"]
+mod network;
+#[path = "../tests/faults/settings.rs"]
+mod settings;
+
 use anyhow::{Context, Result, ensure};
+use cluster::Cluster;
 use e2e::Servers;
 use e2e::members::Groups;
+use fault::{Injector, MEMBERS};
+use network::{FIRST_GROUP, Network};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use settings::{BACKUP_AFTER, ROUNDS_BETWEEN_RECOVERIES, duration_and_seed};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -37,9 +48,7 @@ impl Clients {
     }
 }
 
-#[test]
-#[ignore = "needs Go"]
-fn informers_of_client_go_have_no_wrong_view_during_faults_and_a_restore() -> Result<()> {
+fn main() -> Result<()> {
     let ((duration, seed), folder) = (duration_and_seed()?, tempfile::tempdir()?);
     let program = folder.path().join("informers");
     let mut build = Command::new("go");
