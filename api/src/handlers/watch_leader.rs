@@ -29,7 +29,8 @@ impl Handlers {
 }
 
 impl Call<'_> {
-    /// Drains the connection if the store has no leader. An informer whose watch has expired repeats its list, and sends no watch.
+    /// Drains the connection if the store has no leader. An informer whose watch has expired repeats its list on this connection,
+    /// and opens no watch that would drain it.
     pub(super) fn drain_after_failed_list(&self) {
         if let Some(connection) = &self.cx.connection
             && self.kind.store().is_ok_and(ResourceStore::has_lost_leader)

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The Go program. It ends with its standard input.
+/// The Go program. It exits when its standard input is closed.
 struct Clients {
     process: Child,
     output: BufReader<ChildStdout>,

@@ -6,11 +6,11 @@ use store_mvcc::Mvcc;
 
 use crate::raft::types::LogId;
 
-/// More entries than a follower applies while a question of the leader is on its way.
+/// Number of entries that are kept. A follower must still have the entry that the leader asks about when the request arrives.
 const ENTRIES_MAX: usize = 1024;
 
-/// Pairs of a log index and a hash of the current and the compacted revision. It has its own lock, because that of the index is held
-/// while a write to the database hangs.
+/// Pairs of a log index and a hash of the current and the compacted revision. It has its own lock, because the lock of [`Mvcc`]
+/// is held while a write to the database hangs.
 #[derive(Default)]
 pub(crate) struct RecentRevisions(Mutex<VecDeque<(u64, u32)>>);
 

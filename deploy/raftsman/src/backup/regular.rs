@@ -150,7 +150,7 @@ impl Files {
     /// A backup that no quorum confirmed is a failure, because its state can be of any age. The latest one is kept under a name without
     /// a time until a backup succeeds: if the other servers are lost, it has the newest writes that are left. A backup that lacks keys
     /// is a failure, too, because older ones may have their only copies. It has a name of its own, so it replaces none that has keys.
-    /// The same holds for a backup during a CORRUPT alarm.
+    /// A backup during a CORRUPT alarm is a failure with a name of its own, too.
     async fn add(&self, settings: &BackupConfig, source: &Source, backups: &Backups) -> Result<Timestamp> {
         // Each backup is a new file with mode 0600, so the owner of the folder cannot read it.
         self.blocking(|files| files::create_folder_of_any_owner(&files.dir)).await??;
