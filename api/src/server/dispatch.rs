@@ -172,6 +172,10 @@ impl App {
         if caller.reads_too_little() {
             return Ok(Rejected::IN_FLIGHT.response());
         }
+        // Such a request has no path. hyper keeps its frames until the response, and no limit counts them.
+        if request.method() == Method::CONNECT && request.version() == Version::HTTP_2 {
+            return Err(Status::method_not_allowed());
+        }
         if is_ambiguous(request.headers()) {
             return Err(Status::bad_request("Content-Length and Transfer-Encoding in one request"));
         }

@@ -1,8 +1,9 @@
-//! Limits on long headers from clients without credentials.
+//! Limits on the heads of requests from clients without credentials.
 
 use super::*;
 use crate::audit::{self, Mode};
 use daemon::Supervisor;
+use futures::FutureExt;
 
 /// Requests `/version` with copies of a header.
 async fn send(app: &Arc<App>, name: &'static str, value: &str, copies: usize) -> Response<Body> {
@@ -35,4 +36,14 @@ async fn an_error_does_not_quote_long_impersonation_headers() {
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
         assert!(response.body().whole().unwrap().len() < 1_000, "{name}");
     }
+}
+
+#[tokio::test]
+async fn connect_over_http2_is_rejected_before_it_can_wait() {
+    let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+    let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+    let request = Request::connect("host:1").version(Version::HTTP_2).body(RequestBody::default()).unwrap();
+    let peer = Arc::new(Peer::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), Vec::new()));
+    let response = Arc::clone(server.app()).respond(Caller::Peer(peer), Box::new(request)).now_or_never();
+    assert_eq!(response.map(|response| response.status()), Some(StatusCode::METHOD_NOT_ALLOWED));
 }
