@@ -91,7 +91,7 @@ impl RequestBody {
         matches!(self.0, State::Read { .. })
     }
 
-    /// Reads the whole body, at most `bytes_max`. A body of one frame is not copied.
+    /// Reads the whole body, at most `bytes_max`.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -173,10 +173,10 @@ where
             return too_large;
         }
         held.add(data.len());
-        if joined.is_empty() && body.is_end_stream() {
+        if usage.is_none() && joined.is_empty() && body.is_end_stream() {
             return Ok(data);
         }
-        // Copied now, because a frame of one byte can keep an input buffer of many kilobytes in memory.
+        // Copied now, because a frame of one byte can keep a connection's input buffer of many kilobytes in memory.
         joined.extend_from_slice(&data);
     }
     Ok(joined.freeze())
@@ -242,16 +242,27 @@ mod tests {
         assert_eq!(pieces(&[]).read(0).await.expect("empty"), "");
     }
 
+    /// An input buffer with one byte of a body.
+    struct Buffer {
+        _owner: Arc<()>,
+    }
+
+    impl AsRef<[u8]> for Buffer {
+        fn as_ref(&self) -> &[u8] {
+            b"{"
+        }
+    }
+
+    #[tokio::test]
+    async fn a_body_of_one_frame_does_not_keep_the_buffer_that_it_arrived_in() {
+        let buffer = Arc::new(());
+        let frame = Full::new(Bytes::from_owner(Buffer { _owner: Arc::clone(&buffer) }));
+        let body = read(frame, Some(&Usage::default()), 10).await.expect("fits");
+        assert_eq!((&body[..], Arc::strong_count(&buffer)), (&b"{"[..], 1));
+    }
+
     #[tokio::test]
     async fn an_unfinished_body_does_not_keep_the_buffer_that_it_arrived_in() {
-        struct Buffer {
-            _owner: Arc<()>,
-        }
-        impl AsRef<[u8]> for Buffer {
-            fn as_ref(&self) -> &[u8] {
-                b"{"
-            }
-        }
         let buffer = Arc::new(());
         let frame = Frame::data(Bytes::from_owner(Buffer { _owner: Arc::clone(&buffer) }));
         let frames = futures::stream::iter([Ok::<_, BoxError>(frame)]).chain(futures::stream::pending());
