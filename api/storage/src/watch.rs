@@ -216,7 +216,12 @@ impl Watch {
             Due::Nothing => {}
             Due::Bookmark => self.bookmark_is_due(),
             Due::End => {
-                self.end_with_bookmark(context, items);
+                match &self.state {
+                    State::Initial(initial) if initial.hides_early_end() => {
+                        self.expire_initial_events(initial.revision(), items);
+                    }
+                    _ => self.end_with_bookmark(context, items),
+                }
                 return Poll::Ready(items.len() > before);
             }
         }
@@ -266,9 +271,8 @@ impl Watch {
                     }
                     Batch::Last => {}
                     Batch::Released => {
-                        let oldest = self.source.cache.as_ref().map_or(0, |cache| cache.revision());
-                        let error = StorageError::WatchExpired { requested: initial.revision(), oldest };
-                        self.fail(&error, items);
+                        let revision = initial.revision();
+                        self.expire_initial_events(revision, items);
                         return Poll::Ready(true);
                     }
                 }
@@ -396,6 +400,12 @@ impl Watch {
             items.push(WatchItem::bookmark(&self.source.resource, self.revision, false));
         }
         self.end();
+    }
+
+    /// Ends the watch with 410 between the initial events of `revision`, so that the client lists again.
+    fn expire_initial_events(&mut self, revision: i64, items: &mut Vec<Arc<WatchItem>>) {
+        let oldest = self.source.cache.as_ref().map_or(0, |cache| cache.revision());
+        self.fail(&StorageError::WatchExpired { requested: revision, oldest }, items);
     }
 
     fn fail(&mut self, error: &StorageError, items: &mut Vec<Arc<WatchItem>>) {

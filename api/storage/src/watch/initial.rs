@@ -15,6 +15,7 @@ pub(crate) struct Initial {
     list_bytes: usize,
     revision: i64,
     ends_with_bookmark: bool,
+    has_delivered: bool,
     /// Subscription to the events that follow; `None` for resources without a cache.
     subscription: Option<Subscription>,
 }
@@ -51,13 +52,20 @@ impl Initial {
         ends_with_bookmark: bool,
     ) -> Self {
         let objects = Objects::Snapshot(snapshot, Some(scope.range.clone()));
-        Self { objects, list_bytes: 0, revision, ends_with_bookmark, subscription: Some(subscription) }
+        Self {
+            objects,
+            list_bytes: 0,
+            revision,
+            ends_with_bookmark,
+            has_delivered: false,
+            subscription: Some(subscription),
+        }
     }
 
     pub(crate) fn of_list(objects: Vec<Arc<Stored>>, revision: i64, ends_with_bookmark: bool) -> Self {
         let list_bytes = objects.iter().map(|object| object.envelope().len()).sum();
         let objects = Objects::List(objects.into_iter());
-        Self { objects, list_bytes, revision, ends_with_bookmark, subscription: None }
+        Self { objects, list_bytes, revision, ends_with_bookmark, has_delivered: false, subscription: None }
     }
 
     pub(crate) fn list_bytes(&self) -> usize {
@@ -70,6 +78,12 @@ impl Initial {
 
     pub(crate) fn ends_with_bookmark(&self) -> bool {
         self.ends_with_bookmark
+    }
+
+    /// True if the client would not notice that the watch ends now. It would resume from the revision of its last event, and miss the
+    /// remaining objects that are older.
+    pub(crate) fn hides_early_end(&self) -> bool {
+        self.has_delivered && !self.ends_with_bookmark
     }
 
     pub(crate) fn subscription(&self) -> Option<&Subscription> {
@@ -87,6 +101,7 @@ impl Initial {
         // Returns true when the batch is full.
         let mut add = |object: &Arc<Stored>| {
             items.push(WatchItem::object_event(EventKind::Added, Arc::clone(object)));
+            self.has_delivered = true;
             bytes += object.json_bytes_max();
             items.len() == until || bytes >= BATCH_BYTES_MAX
         };

@@ -208,6 +208,25 @@ async fn a_watch_ends_at_its_timeout_with_a_last_bookmark() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_timeout_between_initial_events_is_an_error_unless_a_bookmark_would_end_them() {
+    for fixture in Fixture::both() {
+        for number in (0..100).rev() {
+            fixture.create(&format!("p{number:02}")).await;
+        }
+        for (send_initial_events, last) in [(None, EventKind::Error), (Some(true), EventKind::Added)] {
+            let (start, timeout) = (WatchStart::Unset, Some(Duration::from_secs(20)));
+            let options = WatchOptions { start, timeout, send_initial_events, bookmarks: true, ..Default::default() };
+            let mut watch = fixture.watch_with(options).await;
+            next(&mut watch).await;
+            tokio::time::sleep(Duration::from_secs(21)).await;
+            let rest: Vec<_> = watch.collect().await;
+            assert!(rest.len() < 99, "the timeout must cut the initial events");
+            assert_eq!(rest.last().unwrap().kind(), last);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_bookmark_of_a_watch_covers_the_changes_of_other_nodes() {
     let fixture = Fixture::cached();
     let start = WatchStart::From(fixture.create("a").await.resource_version());
