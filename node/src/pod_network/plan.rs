@@ -149,7 +149,8 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 /// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
 /// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
 ///
-/// Linux accepts packets for the address of the DNS server on every link, so a rule drops the queries of other machines.
+/// Linux accepts packets for the address of the DNS server on every link, so a rule drops the queries of other machines. Queries from
+/// link-local addresses are dropped too: a pod can use any number of them, and each would get the share of one client.
 fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr>) -> String {
     let family = |address: IpAddr| if address.is_ipv4() { "ip" } else { "ip6" };
     let mut text = format!("table {TABLE}\ndelete table {TABLE}\ntable {TABLE} {{\n");
@@ -159,7 +160,8 @@ fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr
          iifname \"{BRIDGE}\" ip saddr 127.0.0.0/8 drop\n\
          iifname \"{BRIDGE}\" ip daddr 127.0.0.0/8 drop\n\
          ip daddr {LOCAL_V4} {foreign_query} drop\n\
-         ip6 daddr {LOCAL_V6} {foreign_query} drop\n}}\n"
+         ip6 daddr {LOCAL_V6} {foreign_query} drop\n\
+         ip6 daddr {LOCAL_V6} ip6 saddr fe80::/10 drop\n}}\n"
     );
     text += "chain postrouting {\ntype nat hook postrouting priority srcnat + 5\n";
     for range in &own.ranges {

@@ -94,12 +94,12 @@ connect() {
 connect pod raftsman0 10.42.0
 connect peer eth0 192.0.2
 echo 1 >/proc/sys/net/ipv4/ip_forward
-count='table ip count { set lengths { typeof udp length; flags dynamic; }
+count='table inet count { set lengths { typeof udp length; flags dynamic; }
     chain input { type filter hook input priority 200; add @lengths { udp length }; }; }'
 ip netns exec peer nft "$count"
 nft "$0 $count"
 send() { ip netns exec $1 bash -c "head -c $(($3 - 8)) /dev/zero >/dev/udp/$2"; }
-lengths() { "$@" nft list set ip count lengths | grep elements | grep -o '[0-9]*' | sort | xargs; }
+lengths() { "$@" nft list set inet count lengths | grep elements | grep -o '[0-9]*' | sort | xargs; }
 "#;
 
 const TRANSLATED_VXLAN: &str = r#"
@@ -132,6 +132,23 @@ done
 echo "node: $(lengths)"
 "#;
 
+const DNS_QUERIES_FROM_LINK_LOCAL_ADDRESSES: &str = r#"
+dns=fd72:6166:7473::53
+ip link set lo up
+ip address add $dns/128 dev lo
+ip address add fe80::1/64 dev raftsman0 nodad
+ip netns exec pod sh -ec 'ip address add fe80::2/64 dev eth0 nodad; ip address add fd00::2/64 dev eth0 nodad'
+for attempt in $(seq 600); do
+    ip netns exec pod ip route replace $dns via fe80::1 dev eth0 src fe80::2
+    send pod $dns/53 12
+    ip netns exec pod ip route replace $dns via fe80::1 dev eth0 src fd00::2
+    send pod $dns/53 20
+    case "$(lengths)" in *20) break ;; esac
+    sleep 0.1
+done
+echo "node: $(lengths)"
+"#;
+
 /// Runs a script after [`NODE_BETWEEN_POD_AND_PEER`], and compares its output.
 fn check_packets(script: &str, wanted: &str) {
     if std::env::var_os("RAFTSMAN_E2E_NO_CONTAINERS").is_some() || !rustix::process::geteuid().is_root() {
@@ -153,4 +170,9 @@ fn translated_flows_between_nodes_cannot_use_the_port_of_vxlan() {
 #[test]
 fn only_the_node_and_its_pods_reach_its_dns_server() {
     check_packets(DNS_QUERIES, "node: 20 21 22\n");
+}
+
+#[test]
+fn the_dns_server_gets_no_queries_from_link_local_addresses() {
+    check_packets(DNS_QUERIES_FROM_LINK_LOCAL_ADDRESSES, "node: 20\n");
 }
