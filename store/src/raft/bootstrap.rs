@@ -7,9 +7,10 @@
 //! 1. every member of `--initial-cluster` was reached and has reported the random id of its log,
 //! 2. every member has durably agreed to bootstrap with exactly these logs.
 //!
-//! A member agrees only once in the life of its log. As long as a single log of a cluster exists, no other bootstrap can
+//! A member agrees only once in the life of its log. As long as the log of a single initial member exists, no other bootstrap can
 //! therefore come to an end, whichever members are wiped, started or unreachable. The price is that all members must be
-//! reachable once, when the cluster is new; from then on a majority is enough.
+//! reachable once, when the cluster is new; from then on a majority is enough. If all initial members are wiped, a member that was
+//! added later prevents a new bootstrap only if it calls one of them before they agree.
 //!
 //! The members of a restored cluster agree in the same way, because a repeated restore gives a member its old id with an empty log.
 //!
@@ -25,6 +26,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -107,6 +109,8 @@ pub(crate) struct Bootstrap {
     /// The latest reports of the others; not updated after this member takes part in consensus.
     reports: Mutex<BTreeMap<u64, Option<Report>>>,
     reports_changed: Notify,
+    /// True if a member that is not in the configuration has called. Only a running cluster can add one.
+    is_known_to_added_member: AtomicBool,
     bootstrapped: watch::Sender<bool>,
 }
 
@@ -119,12 +123,20 @@ impl Bootstrap {
             members: members.clone(),
             own,
             reports_changed: Notify::new(),
+            is_known_to_added_member: AtomicBool::new(false),
             bootstrapped: watch::Sender::new(bootstrapped),
         }
     }
 
     pub(super) fn is_done(&self) -> bool {
         *self.bootstrapped.borrow()
+    }
+
+    /// Records a call that had the ids of this member and its cluster.
+    pub(super) fn record_caller(&self, from: u64) {
+        if !self.members.contains_key(&from) && !self.is_done() {
+            self.is_known_to_added_member.store(true, Relaxed);
+        }
     }
 
     /// Checks that this member takes part in consensus, before it handles a Raft message.
@@ -194,7 +206,12 @@ impl Bootstrap {
         loop {
             let greetings = self.greet(transport).await;
             let own = self.report();
-            let step = decide(self.own.file.identity().member_id, &own, &self.reports.lock());
+            let step = if own.agreed.is_none() && self.is_known_to_added_member.load(Relaxed) {
+                // The cluster began with the agreement of all initial members, so this one had another log.
+                Decision::LogLost
+            } else {
+                decide(self.own.file.identity().member_id, &own, &self.reports.lock())
+            };
             match step {
                 Decision::Agree(logs) => self.own.file.agree_to_bootstrap(logs)?,
                 Decision::Begin => {

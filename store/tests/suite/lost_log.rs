@@ -75,6 +75,20 @@ async fn two_wiped_members_do_not_bootstrap_a_new_cluster_without_the_third() {
 }
 
 #[tokio::test]
+async fn a_wiped_member_that_an_added_one_calls_does_not_wait_for_a_new_bootstrap() {
+    let mut cluster = Cluster::start(|_| {}).await;
+    cluster.join_member(0).await;
+    cluster.until_voters(4).await;
+    for index in 0..3 {
+        cluster.stop_member(index).await;
+        wipe(cluster.directory(index));
+    }
+    cluster.start_member(0).await;
+    let reason = eventually("it ends", || async { cluster.failure(0) }).await;
+    assert!(reason.contains("empty log"), "{reason}");
+}
+
+#[tokio::test]
 async fn a_member_wiped_before_the_cluster_exists_takes_part_in_it() {
     let mut cluster = Cluster::stopped(|_| {});
     cluster.start_member(0).await;

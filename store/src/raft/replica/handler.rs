@@ -37,6 +37,10 @@ impl Handler for Replica {
 impl Replica {
     async fn dispatch(&self, from: u64, method: Method, request: Bytes) -> Result<Bytes, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
+        // The ids in this call are not checked.
+        if method != Method::Members {
+            self.bootstrap.record_caller(from);
+        }
         if matches!(method, Method::Append | Method::Vote | Method::PreVote | Method::TransferLeader | Method::Snapshot)
         {
             self.bootstrap.check().await?;
