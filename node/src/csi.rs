@@ -107,19 +107,20 @@ impl Csi {
         for (index, record) in records.iter().enumerate() {
             let failed =
                 |error: String| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", record.name);
-            let _lock = self.lock(record).await;
-            if !record.is_unpublished(&self.root) {
-                self.undo("NodeUnpublishVolume", record, &record.target()).await.map_err(failed)?;
-            }
-            // Only an administrator can resolve this error, so the other volumes do not wait for it.
-            if let Err(error) = record.remove_target(&self.root) {
-                outcome = outcome.and(Err(failed(shown(error))));
-                continue;
-            }
             let is_last = records.get(index + 1).is_none_or(|next| next.unique_name() != record.unique_name());
-            self.release(record, is_last).await.map_err(failed)?;
+            // The other volumes do not wait for one that fails, so that other nodes can use them.
+            outcome = outcome.and(self.tear_down_volume(record, is_last).await.map_err(failed));
         }
         outcome
+    }
+
+    async fn tear_down_volume(&self, record: &Record, is_last: bool) -> Result<(), String> {
+        let _lock = self.lock(record).await;
+        if !record.is_unpublished(&self.root) {
+            self.undo("NodeUnpublishVolume", record, &record.target()).await?;
+        }
+        record.remove_target(&self.root).map_err(shown)?;
+        self.release(record, is_last).await
     }
 
     /// Removes the record of an unpublished volume, whose lock the caller holds. `is_last` is false if the pod has further records of

@@ -239,6 +239,20 @@ async fn files_in_a_target_without_a_mount_keep_the_volume_from_being_released()
 }
 
 #[tokio::test]
+async fn a_missing_driver_does_not_keep_the_volumes_of_other_drivers_published() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    node.csi.set_up(&pod("a"), "w", &persistent(Value::Null), false).await.unwrap();
+    let other = Record::of_pod(root.path(), "a").pop().unwrap().unwrap();
+    let first = Record { name: "v".into(), driver: "absent".into(), ..other };
+    first.write(root.path()).unwrap();
+    first.set_unpublished(root.path(), false).unwrap();
+    let error = node.csi.tear_down("a").await.unwrap_err();
+    assert!(error.contains("driver name absent not found"), "{error}");
+    assert!(!published_path(root.path(), "a", "w").unwrap().exists());
+}
+
+#[tokio::test]
 async fn an_inline_volume_needs_the_consent_of_the_driver_and_cannot_forge_its_pod() {
     let root = tempfile::tempdir().unwrap();
     let key = "csi.storage.k8s.io/pod.namespace";
