@@ -225,9 +225,10 @@ impl ProbeTask {
         // The first probe runs at once, the kubelet's up to a period later. So its failure does not count: the container would
         // otherwise be restarted earlier than by the kubelet.
         let mut is_early = self.kind != ProbeKind::Readiness;
+        let prepared = handler::Prepared::new(&self.container, &self.probe);
         loop {
             ticks.tick().await;
-            let outcome = handler::probe(&self.target, &self.container, &self.probe, timeout).await;
+            let outcome = prepared.run(&self.target, timeout).await;
             let is_success = matches!(outcome, Outcome::Success | Outcome::Warning(_));
             if std::mem::take(&mut is_early) && !is_success {
                 continue;

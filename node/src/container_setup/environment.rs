@@ -16,6 +16,8 @@ pub(crate) const TEXT_BYTES_MAX: usize = 128 << 10;
 pub(super) const ENVIRONMENT_BYTES_MAX: usize = 6 << 20;
 /// Memory of a variable besides its name and value. With `envFrom` and prefixes, a small pod can define a million tiny ones.
 const VARIABLE_BYTES: usize = size_of::<(String, String)>();
+/// Size of an argument besides its text, as the kernel counts it: a pointer and the final zero.
+const WORD_BYTES: usize = 9;
 
 /// Names and values of environment variables, in order.
 pub type Environment = Vec<(String, String)>;
@@ -136,7 +138,7 @@ pub(crate) fn expand_command<'a>(
     let mut bytes = 0;
     for word in words {
         *word = expand(word, &lookup).map_err(|error| format!("an argument of the command is {error}"))?;
-        bytes += word.len();
+        bytes += WORD_BYTES + word.len();
         if bytes > bytes_max {
             return Err(format!("the command is longer than {bytes_max} bytes after its references were replaced"));
         }

@@ -48,24 +48,42 @@ pub enum Outcome {
     Unknown(String),
 }
 
-/// Runs a probe, and repeats it at once if it could not be run.
-pub async fn probe(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
-    for _ in 1..ATTEMPTS_MAX {
-        match attempt(target, container, probe, timeout).await {
-            Outcome::Unknown(_) => {}
-            outcome => return outcome,
-        }
-    }
-    attempt(target, container, probe, timeout).await
+/// A probe of a container that is ready to run.
+pub struct Prepared<'a> {
+    container: &'a Container,
+    probe: &'a Probe,
+    /// The command of an exec probe. It is expanded only once, because it can have 300,000 references.
+    command: Option<Result<Vec<String>, String>>,
 }
 
-async fn attempt(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
-    if let Some(action) = &probe.exec {
-        return match expanded(action.command.clone().unwrap_or_default(), container) {
-            Ok(command) => exec(target, &command, timeout).await,
-            Err(error) => Outcome::Unknown(error),
-        };
+impl<'a> Prepared<'a> {
+    pub fn new(container: &'a Container, probe: &'a Probe) -> Self {
+        let command = probe.exec.as_ref().map(|action| expanded(action.command.clone().unwrap_or_default(), container));
+        Self { container, probe, command }
     }
+
+    /// Runs the probe, and repeats it at once if it could not be run.
+    pub async fn run(&self, target: &Target, timeout: Duration) -> Outcome {
+        for _ in 1..ATTEMPTS_MAX {
+            match self.attempt(target, timeout).await {
+                Outcome::Unknown(_) => {}
+                outcome => return outcome,
+            }
+        }
+        self.attempt(target, timeout).await
+    }
+
+    async fn attempt(&self, target: &Target, timeout: Duration) -> Outcome {
+        match &self.command {
+            Some(Ok(command)) => exec(target, command, timeout).await,
+            Some(Err(error)) => Outcome::Unknown(error.clone()),
+            None => over_network(target, self.container, self.probe, timeout).await,
+        }
+    }
+}
+
+/// Runs an HTTP, gRPC or TCP probe.
+async fn over_network(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
     if let Some(get) = &probe.http_get {
         let port = match port(&get.port, container) {
             Ok(port) => port,
@@ -211,9 +229,19 @@ mod tests {
         }
     }
 
+    async fn probe(target: &Target, container: &Container, probe: &Probe, timeout: Duration) -> Outcome {
+        Prepared::new(container, probe).run(target, timeout).await
+    }
+
     async fn run(settings: serde_json::Value) -> Outcome {
         let container = serde_json::from_value(json!({"name": "c"})).unwrap();
         probe(&target(), &container, &serde_json::from_value(settings).unwrap(), Duration::from_secs(5)).await
+    }
+
+    #[tokio::test]
+    async fn empty_words_count_for_the_length_of_a_command() {
+        let outcome = run(json!({"exec": {"command": vec![""; 20_000]}})).await;
+        assert!(matches!(&outcome, Outcome::Unknown(text) if text.starts_with("the command is longer")), "{outcome:?}");
     }
 
     #[tokio::test]
