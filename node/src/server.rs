@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod container_logs;
+mod requested_pod;
 mod streams;
 pub mod tls;
 

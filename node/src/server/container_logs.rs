@@ -1,11 +1,9 @@
 //! Serves `GET /containerLogs/NAMESPACE/POD/CONTAINER`, the source of `kubectl logs`.
 
+use super::requested_pod::pod_on_node;
 use super::{Backend, Caller};
 use crate::logs::{self, LogFile, LogOptions};
-use crate::pods::decoded::Decoded;
-use crate::pods::observed::{container_names, uid};
-use crate::static_pods::mirror;
-use api_client::key::escape;
+use crate::pods::observed::uid;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
@@ -16,8 +14,6 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
-use kube::api::ObjectMeta;
 use node_cri::{ContainerState, ContainerStatus, Runtime};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -107,36 +103,6 @@ fn running_check(runtime: Arc<dyn Runtime>, id: String) -> impl Fn() -> BoxFutur
             }
         })
     }
-}
-
-/// The pod and the names of its containers, if it is bound to this node. A mirror pod has the UID of its static pod.
-///
-/// The pod has only its identity and status, because a decoded spec can occupy 100 MB while the request waits for the runtime.
-pub(super) async fn pod_on_node(
-    backend: &Backend,
-    namespace: &str,
-    name: &str,
-) -> Result<Option<(Pod, Vec<String>)>, (StatusCode, String)> {
-    let pod = match Api::<Decoded>::namespaced(backend.client.clone(), &escape(namespace)).get_opt(&escape(name)).await
-    {
-        // The API server denies a node access to pods of other nodes.
-        Err(kube::Error::Api(status)) if status.code == 403 => None,
-        pod => pod.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?,
-    };
-    let is_here =
-        |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(backend.node_name.as_str());
-    let Some(pod) = pod.and_then(Decoded::into_complete).filter(is_here) else { return Ok(None) };
-    let (pod, names) = without_spec(pod);
-    Ok(Some((mirror::resolve(backend.runtime.as_ref(), pod).await, names)))
-}
-
-fn without_spec(pod: Pod) -> (Pod, Vec<String>) {
-    let names = container_names(&pod).into_iter().map(str::to_owned).collect();
-    let is_mirror = mirror::original(&pod).is_some();
-    let ObjectMeta { name, namespace, uid, annotations, .. } = pod.metadata;
-    let annotations = annotations.filter(|_| is_mirror);
-    let metadata = ObjectMeta { name, namespace, uid, annotations, ..ObjectMeta::default() };
-    (Pod { metadata, spec: None, status: pod.status }, names)
 }
 
 /// Chooses the container whose log is returned (kubelet: `validateContainerLogStatus`). This is the newest one that was
@@ -279,25 +245,6 @@ pub(crate) mod tests {
         let crashing =
             with_status(json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended("r://2")}));
         assert_eq!(choose(&crashing, "p", "c", Vec::new(), true), Ok(Err("r://2".to_owned())));
-    }
-
-    #[tokio::test]
-    async fn a_name_in_the_path_cannot_change_the_request_to_the_api_server() {
-        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [], "nodeName": "node"}});
-        let backend = backend_with(pod);
-        for (namespace, name, is_found) in [("n", "p", true), ("n/pods/p?", "x", false), ("n", "x/pods/p", false)] {
-            let found = pod_on_node(&backend, namespace, name).await.unwrap();
-            assert_eq!(found.is_some(), is_found, "{namespace} {name}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_request_does_not_keep_the_spec_of_its_pod() {
-        let spec = json!({"containers": [{"name": "c", "args": ["LARGE"]}], "volumes": [{"name": "LARGE"}], "nodeName": "node"});
-        let pod = json!({"metadata": {"name": "p", "labels": {"LARGE": ""}}, "spec": spec});
-        let backend = backend_with(pod);
-        let found = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
-        assert!(!format!("{found:?}").contains("LARGE"));
     }
 
     pub(crate) fn backend_with(pod: Value) -> Backend {

@@ -1,7 +1,7 @@
 //! Serves `/exec`, `/attach` and `/portForward`. The container runtime has an HTTP server for these streams, with a URL for each
 //! request. The agent passes the upgrade to it and then copies bytes. Only the SPDY frames of clients are checked.
 
-use super::container_logs::pod_on_node;
+use super::requested_pod::pod_on_node;
 use super::{Backend, Caller};
 use crate::pods::observed::uid;
 use api_streams::client::{self, Reply};
