@@ -1,6 +1,6 @@
 //! Decides on which nodes the pods of a DaemonSet may run. Pure.
 
-use crate::objects::{Labels, name, node_name};
+use crate::objects::{Labels, annotation, name, node_name, number_annotation};
 use api_client::selector::{NODE_NAME, matches_node};
 use api_client::taints::tolerates;
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -100,7 +100,7 @@ pub(super) fn is_updated(set: &DaemonSet, hash: &str, pod: &Pod) -> bool {
 }
 
 fn generation(set: &DaemonSet) -> Option<&str> {
-    crate::objects::annotation(&set.metadata, SET_GENERATION).filter(|text| text.parse::<i64>().is_ok())
+    number_annotation::<i64>(&set.metadata, SET_GENERATION).and(annotation(&set.metadata, SET_GENERATION))
 }
 
 /// The tolerations that each pod gets in addition to those of the template.

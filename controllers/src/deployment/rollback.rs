@@ -1,7 +1,7 @@
 //! Plans the rollback that the annotation [`ROLLBACK_TO`] requests. `kubectl rollout undo` changes the template itself instead.
 
 use super::template::{ROLLBACK_TO, has_template, restore, revision};
-use crate::objects::{annotation, name};
+use crate::objects::{name, number_annotation};
 use api_client::events::Level;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct Rollback {
 
 /// Returns `None` if the annotation is missing or is not a number.
 pub fn plan(deployment: &Deployment, new: Option<&Arc<ReplicaSet>>, old: &[Arc<ReplicaSet>]) -> Option<Rollback> {
-    let wanted = match annotation(&deployment.metadata, ROLLBACK_TO)?.parse().ok()? {
+    let wanted = match number_annotation(&deployment.metadata, ROLLBACK_TO)? {
         0 => old.iter().map(|set| revision(&set.metadata)).fold(0, i64::max),
         number => number,
     };

@@ -2,7 +2,7 @@
 
 use super::numbers::*;
 use super::template::scale_annotations;
-use crate::objects::{annotation, created, name};
+use crate::objects::{annotation, created, name, number_annotation};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub type Resize = (Arc<ReplicaSet>, i32);
 /// True if the Deployment was resized since one of its sets was last scaled. All sets are then scaled in proportion before
 /// the rollout continues.
 pub fn is_scaling(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> bool {
-    let desired = |set: &ReplicaSet| annotation(&set.metadata, DESIRED_REPLICAS)?.parse::<i32>().ok();
+    let desired = |set: &ReplicaSet| number_annotation::<i32>(&set.metadata, DESIRED_REPLICAS);
     sets.iter()
         .filter(|set| set_replicas(set) > 0)
         .any(|set| desired(set).is_some_and(|old| old != replicas(deployment)))
@@ -111,7 +111,7 @@ pub fn scale(deployment: &Deployment, new: Option<&Arc<ReplicaSet>>, old: &[Arc<
 /// True if the new set has all requested pods and all are available.
 fn is_saturated(deployment: &Deployment, new: &ReplicaSet) -> bool {
     let desired = replicas(deployment);
-    let annotated = annotation(&new.metadata, DESIRED_REPLICAS).and_then(|text| text.parse().ok());
+    let annotated = number_annotation(&new.metadata, DESIRED_REPLICAS);
     let available = new.status.as_ref().and_then(|status| status.available_replicas).unwrap_or(0);
     set_replicas(new) == desired && annotated == Some(desired) && available == desired
 }
@@ -150,7 +150,7 @@ fn proportion(set: &ReplicaSet, deployment: &Deployment, allowed: i32, to_add: i
     let fraction = if replicas(deployment) == 0 {
         -size
     } else {
-        let annotated = annotation(&set.metadata, MAX_REPLICAS).and_then(|text| text.parse::<i32>().ok());
+        let annotated = number_annotation::<i32>(&set.metadata, MAX_REPLICAS);
         let status = deployment.status.as_ref().and_then(|status| status.replicas);
         let Some(before) = annotated.into_iter().chain(status).find(|before| *before > 0) else { return 0 };
         // Rounds to the nearest integer, as `integer.RoundToInt32` does in kube-controller-manager.

@@ -47,7 +47,7 @@ pub(crate) fn phase_rank(pod: &Pod) -> u8 {
 }
 
 fn deletion_cost(pod: &Pod) -> i32 {
-    crate::objects::annotation(&pod.metadata, DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0)
+    crate::objects::number_annotation(&pod.metadata, DELETION_COST).unwrap_or(0)
 }
 
 pub(crate) fn ready_since(pod: &Pod) -> Option<Timestamp> {
