@@ -375,7 +375,7 @@ impl Store for LocalStore {
         self.replica.state().cluster_version()
     }
 
-    fn has_lost_leader(&self) -> bool {
+    fn is_cut_off(&self) -> bool {
         // A suspended member still follows the leader, but serves no events.
         self.replica.leadership().has_lost_leader() || self.replica.state().is_suspended()
     }

@@ -19,7 +19,7 @@ impl Handlers {
     /// Ends the running watches whenever the store has lost its leader. Returns when the server shuts down.
     pub(crate) async fn end_watches_without_leader(&self, storage: &Storage) -> Result<(), Infallible> {
         while self.closing.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-            if storage.store().has_lost_leader() {
+            if storage.store().is_cut_off() {
                 let running = std::mem::replace(&mut *self.leader_lost.lock(), self.closing.child_token());
                 running.cancel();
             }
@@ -33,7 +33,7 @@ impl Call<'_> {
     /// and opens no watch that would drain it.
     pub(super) fn drain_after_failed_list(&self) {
         if let Some(connection) = &self.cx.connection
-            && self.kind.store().is_ok_and(ResourceStore::has_lost_leader)
+            && self.kind.store().is_ok_and(ResourceStore::is_cut_off)
         {
             connection.drain();
         }
@@ -43,7 +43,7 @@ impl Call<'_> {
     pub(super) fn limit_watch(&self, store: &ResourceStore, options: &mut WatchOptions) -> CancellationToken {
         // Clients in this process cannot use another server.
         let Some(connection) = &self.cx.connection else { return self.handlers.closing.clone() };
-        if !store.has_lost_leader() {
+        if !store.is_cut_off() {
             return self.handlers.leader_lost.lock().clone();
         }
         // A load balancer for TCP chooses another server only for a new connection.

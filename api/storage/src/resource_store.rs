@@ -75,8 +75,8 @@ impl ResourceStore {
     }
 
     /// True if watches get no events, because the store's member has lost its leader or is suspended.
-    pub fn has_lost_leader(&self) -> bool {
-        self.hub.store.has_lost_leader()
+    pub fn is_cut_off(&self) -> bool {
+        self.hub.store.is_cut_off()
     }
 
     /// Opens a watch. Errors that the API reports within the event stream, such as a compacted revision, are returned as

@@ -11,7 +11,7 @@ pub(crate) struct Gate {
     store: MemoryStore,
     is_open: watch::Sender<bool>,
     reads: AtomicUsize,
-    pub(crate) has_lost_leader: AtomicBool,
+    pub(crate) is_cut_off: AtomicBool,
     pub(crate) is_remote: AtomicBool,
 }
 
@@ -21,7 +21,7 @@ impl Gate {
             store: MemoryStore::new(),
             is_open: watch::Sender::new(true),
             reads: AtomicUsize::new(0),
-            has_lost_leader: AtomicBool::new(false),
+            is_cut_off: AtomicBool::new(false),
             is_remote: AtomicBool::new(false),
         }
     }
@@ -70,8 +70,8 @@ macro_rules! delegate {
                 self.is_remote.load(Ordering::SeqCst)
             }
 
-            fn has_lost_leader(&self) -> bool {
-                self.has_lost_leader.load(Ordering::SeqCst)
+            fn is_cut_off(&self) -> bool {
+                self.is_cut_off.load(Ordering::SeqCst)
             }
 
             $(async fn $name(&self, request: pb::$request) -> Result<$response> {

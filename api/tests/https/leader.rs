@@ -38,12 +38,12 @@ async fn watches_and_their_connections_end_while_the_store_has_no_leader() {
     let mut connection = dial.connect(server.address).await;
     let running = watch(&mut connection).await.expect("a watch");
 
-    store.has_lost_leader.store(true, Ordering::SeqCst);
+    store.is_cut_off.store(true, Ordering::SeqCst);
     assert_eq!(events_until_end(running).await.expect("a running watch ends"), ["ADDED"]);
     let new = watch(&mut connection).await.expect("a watch");
     assert_eq!(events_until_end(new).await.expect("a new watch ends"), ["ADDED"]);
 
-    store.has_lost_leader.store(false, Ordering::SeqCst);
+    store.is_cut_off.store(false, Ordering::SeqCst);
     let mut second = dial.connect(server.address).await;
     assert_eq!(events_until_end(watch(&mut second).await.expect("a watch")).await, None);
     assert!(watch(&mut connection).await.is_err(), "the first connection has got GOAWAY in the meantime");
@@ -55,7 +55,7 @@ async fn a_failed_list_ends_its_connection_while_the_store_has_no_leader() {
     let store = Arc::new(Gate::open());
     let server = server_on(Arc::<Gate>::clone(&store)).await;
     let mut connection = Dial { http2: true, ..server.dial(Some(&server.admin)) }.connect(server.address).await;
-    store.has_lost_leader.store(true, Ordering::SeqCst);
+    store.is_cut_off.store(true, Ordering::SeqCst);
     let list = || {
         Request::get("https://localhost/api/v1/namespaces?continue=x").body(Full::new(Bytes::new())).expect("a request")
     };

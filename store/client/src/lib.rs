@@ -58,10 +58,10 @@ pub trait Store: Send + Sync + 'static {
         version::OLDEST
     }
 
-    /// True if this client has reached no member with a leader for longer than an election takes, so that watches get no events.
-    /// Also true in the process of a member that is suspended because its database is damaged.
+    /// True if watches get no events: this client has reached no member with a leader for longer than an election takes, or it is in
+    /// the process of a member that is suspended because its database is damaged.
     /// Always false for a client that does not monitor its members.
-    fn has_lost_leader(&self) -> bool {
+    fn is_cut_off(&self) -> bool {
         false
     }
 

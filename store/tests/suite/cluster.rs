@@ -213,14 +213,14 @@ async fn members_without_a_quorum_soon_report_no_leader_and_find_one_when_it_is_
     assert!(cut_off.elapsed() < std::time::Duration::from_secs(5), "{:?}", cut_off.elapsed());
     let local = cluster.client(old).range(pb::RangeRequest { serializable: true, ..get("key") }).await.unwrap();
     assert_eq!(local.kvs.len(), 1);
-    eventually("it reports the loss", || async { cluster.client(old).has_lost_leader().then_some(()) }).await;
+    eventually("it reports the loss", || async { cluster.client(old).is_cut_off().then_some(()) }).await;
     cluster.net.heal();
     let leader = cluster.leader().await;
     put_at(&cluster.client(leader), "key", "new").await;
     for index in 0..3 {
         let status = cluster.client(index).status(pb::StatusRequest {}).await.unwrap();
         assert_eq!((status.leader, status.errors.len()), (ids[leader], 0));
-        assert!(!cluster.client(index).has_lost_leader());
+        assert!(!cluster.client(index).is_cut_off());
     }
 }
 

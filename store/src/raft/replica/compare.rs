@@ -260,9 +260,9 @@ mod tests {
     async fn a_suspended_member_reports_that_it_has_lost_its_leader() {
         let folder = tempfile::tempdir().unwrap();
         let member = start(folder.path()).await;
-        assert!(!member.client().has_lost_leader());
+        assert!(!member.client().is_cut_off());
         member.local_store().replica().suspend_until_restart();
-        assert!(member.client().has_lost_leader());
+        assert!(member.client().is_cut_off());
         member.shut_down().await;
     }
 

@@ -140,7 +140,7 @@ impl Failover {
             };
             let passed_probes = self.passed_probes.load(Relaxed);
             loop {
-                if Instant::now() >= deadline || self.has_lost_leader() {
+                if Instant::now() >= deadline || self.is_cut_off() {
                     return Err(error);
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -194,7 +194,7 @@ macro_rules! forward {
                 true
             }
 
-            fn has_lost_leader(&self) -> bool {
+            fn is_cut_off(&self) -> bool {
                 self.failing_since.lock().is_some_and(|since| since.elapsed() >= PROBE_TIMEOUT)
             }
         }
@@ -337,7 +337,7 @@ mod tests {
         tokio::time::pause();
         for (duration, is_lost) in [(PROBE_TIMEOUT + 2 * PROBE_INTERVAL, false), (PROBE_TIMEOUT, true)] {
             tokio::time::timeout(duration, &mut follow).await.unwrap_err();
-            assert_eq!(store.has_lost_leader(), is_lost);
+            assert_eq!(store.is_cut_off(), is_lost);
         }
         tokio::time::resume();
 
@@ -348,7 +348,7 @@ mod tests {
             }
         };
         let found = async {
-            while store.has_lost_leader() {
+            while store.is_cut_off() {
                 tokio::time::timeout(PROBE_INTERVAL, &mut follow).await.unwrap_err();
             }
         };
