@@ -52,6 +52,9 @@ struct Record {
     /// Set if the member joined a running cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     joined: Option<JoinedCluster>,
+    /// True if this member has learned that it belonged to the cluster with another log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    had_other_log: bool,
 }
 
 /// A running cluster as a member found it when it joined.
@@ -174,6 +177,7 @@ impl Record {
             bootstrap: None,
             name: Some(config.name.clone()),
             joined: None,
+            had_other_log: false,
         }
     }
 }
@@ -210,6 +214,16 @@ impl IdentityFile {
     /// Makes the agreement to a bootstrap durable.
     pub(crate) fn agree_to_bootstrap(&self, logs: BTreeMap<u64, u64>) -> io::Result<()> {
         let record = Record { bootstrap: Some(logs), ..self.record.lock().clone() };
+        self.write(record)
+    }
+
+    pub(crate) fn had_other_log(&self) -> bool {
+        self.record.lock().had_other_log
+    }
+
+    /// Durably records that this member belonged to the cluster with another log.
+    pub(crate) fn record_other_log(&self) -> io::Result<()> {
+        let record = Record { had_other_log: true, ..self.record.lock().clone() };
         self.write(record)
     }
 

@@ -59,6 +59,7 @@ pub(crate) fn write_restored(config: &Config, identity: Identity, restore_id: u6
         bootstrap: None,
         name: Some(config.name.clone()),
         joined: None,
+        had_other_log: false,
     };
     write_durably(&directory.join(IDENTITY_FILE), &serde_json::to_vec(&record).map_err(io::Error::other)?)
 }

@@ -86,8 +86,8 @@ pub(crate) enum BootstrapError {
          all members again, the first one without --restore-id"
     )]
     RestoreConflict,
-    /// The agreement could not be stored.
-    #[error("failed to store the agreement to bootstrap: {0}")]
+    /// `identity.json` could not be written.
+    #[error("failed to store the state of the bootstrap: {0}")]
     Storage(#[from] io::Error),
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct Bootstrap {
     reports: Mutex<BTreeMap<u64, Option<Report>>>,
     reports_changed: Notify,
     /// True if a member that is not in the configuration has called. Only a running cluster can add one.
-    is_known_to_added_member: AtomicBool,
+    was_called_by_added_member: AtomicBool,
     bootstrapped: watch::Sender<bool>,
 }
 
@@ -123,7 +123,7 @@ impl Bootstrap {
             members: members.clone(),
             own,
             reports_changed: Notify::new(),
-            is_known_to_added_member: AtomicBool::new(false),
+            was_called_by_added_member: AtomicBool::new(false),
             bootstrapped: watch::Sender::new(bootstrapped),
         }
     }
@@ -132,10 +132,10 @@ impl Bootstrap {
         *self.bootstrapped.borrow()
     }
 
-    /// Records a call that had the ids of this member and its cluster.
+    /// Records a call from a member outside of `--initial-cluster`, which proves that the cluster already exists.
     pub(super) fn record_caller(&self, from: u64) {
         if !self.members.contains_key(&from) && !self.is_done() {
-            self.is_known_to_added_member.store(true, Relaxed);
+            self.was_called_by_added_member.store(true, Relaxed);
         }
     }
 
@@ -206,8 +206,12 @@ impl Bootstrap {
         loop {
             let greetings = self.greet(transport).await;
             let own = self.report();
-            let step = if own.agreed.is_none() && self.is_known_to_added_member.load(Relaxed) {
-                // The cluster began with the agreement of all initial members, so this one had another log.
+            // The cluster began with the agreement of all initial members, so this one had another log. This is stored,
+            // because after a restart the members could agree before the next call.
+            if own.agreed.is_none() && self.was_called_by_added_member.load(Relaxed) {
+                self.own.file.record_other_log()?;
+            }
+            let step = if self.own.file.had_other_log() {
                 Decision::LogLost
             } else {
                 decide(self.own.file.identity().member_id, &own, &self.reports.lock())

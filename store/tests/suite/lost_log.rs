@@ -77,7 +77,7 @@ async fn two_wiped_members_do_not_bootstrap_a_new_cluster_without_the_third() {
 #[tokio::test]
 async fn a_wiped_member_that_an_added_one_calls_does_not_wait_for_a_new_bootstrap() {
     let mut cluster = Cluster::start(|_| {}).await;
-    cluster.join_member(0).await;
+    let added = cluster.join_member(0).await;
     cluster.until_voters(4).await;
     for index in 0..3 {
         cluster.stop_member(index).await;
@@ -86,6 +86,11 @@ async fn a_wiped_member_that_an_added_one_calls_does_not_wait_for_a_new_bootstra
     cluster.start_member(0).await;
     let reason = eventually("it ends", || async { cluster.failure(0) }).await;
     assert!(reason.contains("empty log"), "{reason}");
+
+    cluster.stop_member(0).await;
+    cluster.stop_member(added).await;
+    cluster.start_member(0).await;
+    assert_eq!(eventually("it ends again without a call", || async { cluster.failure(0) }).await, reason);
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ impl Handler for Replica {
 impl Replica {
     async fn dispatch(&self, from: u64, method: Method, request: Bytes) -> Result<Bytes, String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
-        // The ids in this call are not checked.
+        // The peer server checks the ids for all methods except `Members`, whose caller may belong to another cluster.
         if method != Method::Members {
             self.bootstrap.record_caller(from);
         }
