@@ -29,6 +29,7 @@ use crate::locks::Locks;
 use crate::tasks::blocking;
 use crate::volumes::tokens::Tokens;
 use driver::Driver;
+use futures::future::join_all;
 use kube::Client;
 use messages::Release;
 use record::Record;
@@ -103,6 +104,13 @@ impl Csi {
         let mut records: Vec<Record> =
             blocking(move || Record::of_pod(&root, &uid).into_iter().collect()).await.map_err(shown)?;
         records.sort_by_cached_key(Record::unique_name);
+        // A driver that hangs does not delay the others.
+        let by_driver = records.chunk_by(|one, next| one.driver == next.driver);
+        join_all(by_driver.map(|records| self.tear_down_volumes(records))).await.into_iter().collect()
+    }
+
+    /// Returns the first error. The records must be sorted by their unique name.
+    async fn tear_down_volumes(&self, records: &[Record]) -> Result<(), String> {
         let mut outcome = Ok(());
         for (index, record) in records.iter().enumerate() {
             let failed =

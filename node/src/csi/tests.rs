@@ -241,15 +241,26 @@ async fn files_in_a_target_without_a_mount_keep_the_volume_from_being_released()
 #[tokio::test]
 async fn a_missing_driver_does_not_keep_the_volumes_of_other_drivers_published() {
     let root = tempfile::tempdir().unwrap();
-    let node = Node::start(root.path(), json!({"attachRequired": false})).await;
+    let node = Node::start(root.path(), json!({})).await;
     node.csi.set_up(&pod("a"), "w", &persistent(Value::Null), false).await.unwrap();
     let other = Record::of_pod(root.path(), "a").pop().unwrap().unwrap();
     let first = Record { name: "v".into(), driver: "absent".into(), ..other };
     first.write(root.path()).unwrap();
     first.set_unpublished(root.path(), false).unwrap();
+    let target = published_path(root.path(), "a", "w").unwrap();
     let error = node.csi.tear_down("a").await.unwrap_err();
     assert!(error.contains("driver name absent not found"), "{error}");
-    assert!(!published_path(root.path(), "a", "w").unwrap().exists());
+    assert!(!target.exists());
+
+    // The lock stands for a call that hangs.
+    node.csi.set_up(&pod("a"), "w", &persistent(Value::Null), false).await.unwrap();
+    let _hanging = node.csi.lock(&first).await;
+    let mut in_use = node.csi.in_use();
+    assert!(in_use.borrow().contains(IN_USE));
+    tokio::select! {
+        outcome = node.csi.tear_down("a") => panic!("the teardown has ended: {outcome:?}"),
+        released = tokio::time::timeout(WAIT_MAX, in_use.wait_for(|names| names.is_empty())) => assert!(released.is_ok()),
+    }
 }
 
 #[tokio::test]
