@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 /// Concurrent work in volumes whose contents a pod controls. It can take hours, and never ends if an NFS server does not respond.
 const THREADS_MAX: usize = 256;
 
-static THREADS: LazyLock<Slots> = LazyLock::new(|| Slots::new(THREADS_MAX));
+pub(crate) static THREADS: LazyLock<Slots> = LazyLock::new(|| Slots::new(THREADS_MAX));
 
 /// The kubelet's folder, which the manifests of CSI drivers name.
 pub(crate) const KUBELET_ROOT: &str = "/var/lib/kubelet";

@@ -155,10 +155,9 @@ impl ContainerSetup {
         if !sources.has_slot() && payload::is_large(&inputs) {
             slot = Some(self.fetcher().slot(namespace).await.map_err(fetch_failed)?);
         }
-        let ownership = Ownership::of(pod);
-        let group = ownership.map(|ownership| ownership.group);
+        let group = Ownership::of(pod).map(|ownership| ownership.group);
         let page_sizes = huge_pages::requested_page_sizes(pod);
-        let (mut jobs, has_claims) = (Vec::new(), !bound.is_empty());
+        let mut jobs = Vec::new();
         // The old files of a volume count until they are replaced, which can fail.
         let mut free_bytes = payload::FILES_BYTES_MAX.saturating_sub(state.bytes.values().sum());
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
@@ -170,27 +169,23 @@ impl ContainerSetup {
             let mut left_bytes = allowed_bytes;
             let files = payload::payload(&inputs, volume, &mut left_bytes).transpose();
             match files.and_then(|files| huge_pages::with_page_size(&page_sizes, volume).map(|copy| (copy, files))) {
-                Ok((copy, files)) => jobs.push((copy, files, allowed_bytes - left_bytes, bound.remove(&volume.name))),
+                Ok((copy, files)) => jobs.push((copy, files, allowed_bytes - left_bytes)),
                 Err(error) => errors.push(of_volume(&volume.name, error)),
             }
             free_bytes = free_bytes.min(left_bytes);
         }
         let (root, in_memory, uid) = (self.settings().root.clone(), self.settings().may_mount, uid(pod).to_owned());
         let memory_folders = local::memory_folders(&root, pod);
-        let outcomes = in_volumes(pod, has_claims, move |abandoned| {
+        let outcomes = in_volumes(pod, false, move |abandoned| {
             let memory = local::check_memory(&memory_folders);
-            // Thousands of volumes can name the same claim.
-            let mut changed = BTreeSet::new();
             let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
-            let outcomes = jobs.map(|(volume, files, bytes, source)| {
-                let made = match source {
-                    Some(source) => {
-                        let ownership = ownership.filter(|_| !is_read_only(&volume) && changed.insert(source.clone()));
-                        mount_claim(&root, &uid, &volume, source, ownership, &abandoned)
-                    }
-                    None if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() => Ok(()),
-                    None if memory.is_err() && local::is_in_memory(&volume) => memory.clone(),
-                    None => local::make(&root, &uid, &volume, files.as_ref(), in_memory, group),
+            let outcomes = jobs.map(|(volume, files, bytes)| {
+                let made = if matches!(kind(&volume), CLAIM | IMAGE | NFS) || volume.csi.is_some() {
+                    Ok(())
+                } else if memory.is_err() && local::is_in_memory(&volume) {
+                    memory.clone()
+                } else {
+                    local::make(&root, &uid, &volume, files.as_ref(), in_memory, group)
                 };
                 (volume.name, made.map(|()| bytes))
             });
@@ -202,8 +197,9 @@ impl ContainerSetup {
                 Err(error) => errors.push(of_volume(&name, error)),
             }
         }
-        // A driver can take minutes, during which other pods need the slot for long ConfigMaps.
+        // A driver or an `fsGroup` can take minutes, during which other pods need the slot for long ConfigMaps.
         drop((sources, slot));
+        errors.extend(mount_claims(&self.settings().root, pod, bound).await.unwrap_or_else(|error| vec![error]));
         errors.extend(self.ensure_remote(pod, remote, state).await.err());
         if let Some(first) = errors.into_iter().next() {
             return Err(first);
@@ -250,6 +246,32 @@ impl ContainerSetup {
         }
         (usable, first_error)
     }
+}
+
+/// Mounts the volumes of claims that are on the node. `bound` has their sources by their names in the pod. Returns the errors of single volumes.
+async fn mount_claims(
+    root: &Path,
+    pod: &Pod,
+    mut bound: BTreeMap<String, claims::Source>,
+) -> Result<Vec<String>, String> {
+    if bound.is_empty() {
+        return Ok(Vec::new());
+    }
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let jobs: Vec<_> = volumes.filter_map(|volume| Some((bound.remove(&volume.name)?, volume.clone()))).collect();
+    let (root, uid, ownership) = (root.to_owned(), uid(pod).to_owned(), Ownership::of(pod));
+    let errors = in_volumes(pod, true, move |abandoned| {
+        // Thousands of volumes can name the same claim.
+        let mut changed = BTreeSet::new();
+        let jobs = jobs.into_iter().take_while(|_| !abandoned.is_cancelled());
+        let errors = jobs.filter_map(|(source, volume)| {
+            let ownership = ownership.filter(|_| !is_read_only(&volume) && changed.insert(source.clone()));
+            let error = mount_claim(&root, &uid, &volume, source, ownership, &abandoned).err()?;
+            Some(of_volume(&volume.name, error))
+        });
+        Ok(errors.collect())
+    });
+    errors.await.map_err(|error| error.to_string())
 }
 
 /// Mounts the volume of a claim that is on the node.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::testing::{self, api::FakeApi};
+use futures::FutureExt;
 use serde_json::{Value, json};
 use std::fs;
 use std::sync::Arc;
@@ -146,6 +147,33 @@ async fn volumes_that_repeat_a_short_object_wait_for_a_slot() {
     for one in [&repeated, &long] {
         setup.ensure_volumes(one, &[], &mut State::default()).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_slot_for_long_objects_is_free_while_a_claim_is_mounted() {
+    const NAMESPACE: &str = "slow-claims";
+    let root = tempfile::tempdir().unwrap();
+    let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "x"}}, {"name": "m", "configMap": {"name": "long"}}]);
+    let mut pod = pod(volumes, json!([{"name": "d", "mountPath": "/d"}, {"name": "m", "mountPath": "/m"}]));
+    pod.metadata.namespace = Some(NAMESPACE.into());
+    let volume =
+        json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"uid": "x1"}, "local": {"path": root.path()}}});
+    let claim = json!({"metadata": {"name": "x", "uid": "x1", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+        "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+    let long = json!({"metadata": {"name": "long"}, "data": {"k": "x".repeat(3 << 20)}});
+    let api = FakeApi::new([("persistentvolumes", volume), ("persistentvolumeclaims", claim), ("configmaps", long)]);
+    let (options, real) = testing::options(root.path());
+    let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+    // The mount waits for one of these threads.
+    let _threads: Vec<_> = std::iter::from_fn(|| crate::volumes::THREADS.acquire(NAMESPACE).now_or_never()).collect();
+
+    let mut state = State::default();
+    let (outcome, slot) = tokio::join!(setup.ensure_volumes(&pod, &[], &mut state), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::timeout(Duration::from_secs(1), setup.fetcher().slot(NAMESPACE)).await.is_ok()
+    });
+    assert_eq!(outcome.unwrap_err(), "too many slow operations of pods are in progress");
+    assert!(slot, "the pod holds the slot");
 }
 
 #[tokio::test]
