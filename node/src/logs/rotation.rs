@@ -2,6 +2,8 @@
 //!
 //! A log that is too long is renamed, with the time in its new name, and the runtime continues in a new file. Older files
 //! are compressed, and only the newest are kept. `kubectl logs` shows the current file only.
+//!
+//! One task rotates all logs. When a check has taken longer than its period, it compresses no further files.
 
 use super::folders::{LogFolders, pod_uid};
 use crate::files::{self, tree};
@@ -9,6 +11,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
 use node_cri::{ContainerState, Runtime};
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -25,6 +28,8 @@ const REOPEN_PERIOD: Duration = Duration::from_secs(60);
 const LOG_BYTES_MAX: u64 = 10 << 20;
 /// Log files per container, including the current one (kubelet: `containerLogMaxFiles`).
 const FILES_MAX: usize = 5;
+/// Longer files are not compressed: that would take more than a period, and the other logs would grow meanwhile.
+const COMPRESSED_BYTES_MAX: u64 = 256 << 20;
 const COMPRESSED: &str = "gz";
 /// Extension of a file that is being compressed. An interrupted agent leaves such a file behind.
 const UNFINISHED: &str = "tmp";
@@ -33,7 +38,7 @@ const COMPRESSED_MODE: u32 = 0o640;
 
 /// Checks the logs of this node periodically and rotates those that are too long.
 pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
-    let mut searched = Instant::now();
+    let (mut searched, mut ended) = (Instant::now(), HashSet::new());
     loop {
         tokio::time::sleep(PERIOD).await;
         if searched.elapsed() >= REOPEN_PERIOD {
@@ -42,12 +47,37 @@ pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
         }
         let folders = folders.clone();
         let long = tokio::task::spawn_blocking(move || too_long(&folders, LOG_BYTES_MAX)).await;
-        for log in long.unwrap_or_default() {
-            if let Err(error) = rotate(runtime.as_ref(), &log).await {
+        ended = rotate_all(runtime.as_ref(), long.unwrap_or_default(), &ended).await;
+    }
+}
+
+/// Rotates the logs of running containers, and returns the others. Logs in `ended` are skipped, because they have not grown since the
+/// last call. The logs of a pod must follow each other.
+async fn rotate_all(runtime: &dyn Runtime, long: Vec<Log>, ended: &HashSet<Log>) -> HashSet<Log> {
+    let (mut still_ended, long): (Vec<_>, Vec<_>) = long.into_iter().partition(|log| ended.contains(log));
+    let compress_until = Instant::now() + PERIOD;
+    for logs in long.chunk_by(|one, next| one.pod_uid == next.pod_uid) {
+        // Once per pod, because it makes a call for each container.
+        let containers = match runtime.list_containers(Some(&logs[0].pod_uid)).await {
+            Ok(containers) => containers,
+            Err(error) => {
+                tracing::warn!(uid = logs[0].pod_uid, %error, "failed to list the containers of a pod to rotate their logs");
+                continue;
+            }
+        };
+        let running = containers.iter().filter(|one| one.state == ContainerState::Running);
+        let running: HashMap<_, _> = running.map(|one| (Path::new(&one.log_path), &one.id)).collect();
+        for log in logs {
+            let Some(id) = running.get(log.path.as_path()) else {
+                still_ended.push(log.clone());
+                continue;
+            };
+            if let Err(error) = rotate(runtime, id, &log.path, compress_until).await {
                 tracing::warn!(log = %log.path.display(), error, "failed to rotate the log of a container");
             }
         }
     }
+    still_ended.into_iter().collect()
 }
 
 /// Makes the runtime create the missing logs of running containers. It would keep writing to the deleted files, without rotation.
@@ -67,10 +97,11 @@ async fn reopen_deleted(runtime: &dyn Runtime) {
 }
 
 /// A log, and the pod that it belongs to.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Log {
     pod_uid: String,
     path: PathBuf,
+    bytes: u64,
 }
 
 /// Finds the logs (`NAMESPACE_NAME_UID/CONTAINER/ATTEMPT.log`) that are longer than `bytes_max`.
@@ -80,30 +111,31 @@ fn too_long(folders: &LogFolders, bytes_max: u64) -> Vec<Log> {
     for name in folders.list() {
         for path in entries(&folders.path(&name)).flat_map(|container| entries(&container)) {
             let is_log = path.extension().is_some_and(|extension| extension == "log");
-            if is_log && path.symlink_metadata().is_ok_and(|meta| meta.is_file() && meta.len() > bytes_max) {
-                found.push(Log { pod_uid: pod_uid(&name).to_owned(), path });
+            if is_log
+                && let Ok(meta) = path.symlink_metadata()
+                && meta.is_file()
+                && meta.len() > bytes_max
+            {
+                found.push(Log { pod_uid: pod_uid(&name).to_owned(), path, bytes: meta.len() });
             }
         }
     }
     found
 }
 
-/// Rotates a log if its container is running. The log of a container that has ended does not grow.
-async fn rotate(runtime: &dyn Runtime, log: &Log) -> Result<(), String> {
-    let containers = runtime.list_containers(Some(&log.pod_uid)).await.map_err(|error| error.to_string())?;
-    let writes = containers.iter().find(|one| Path::new(&one.log_path) == log.path);
-    let Some(container) = writes.filter(|one| one.state == ContainerState::Running) else { return Ok(()) };
-    let path = log.path.clone();
-    let moved = tokio::task::spawn_blocking(move || rename_log(&path, Timestamp::now())).await;
+/// Rotates the log of a running container.
+async fn rotate(runtime: &dyn Runtime, container_id: &str, log: &Path, compress_until: Instant) -> Result<(), String> {
+    let path = log.to_owned();
+    let moved = tokio::task::spawn_blocking(move || rename_log(&path, Timestamp::now(), compress_until)).await;
     let moved = moved.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let Err(error) = runtime.reopen_container_log(&container.id).await else { return Ok(()) };
+    let Err(error) = runtime.reopen_container_log(container_id).await else { return Ok(()) };
     // The runtime still writes to the renamed file: restore its name.
-    tokio::fs::rename(&moved, &log.path).await.map_err(|error| error.to_string())?;
+    tokio::fs::rename(&moved, log).await.map_err(|error| error.to_string())?;
     Err(error.to_string())
 }
 
 /// Removes the oldest rotated files, compresses the others, and renames the current log. Returns its new path.
-fn rename_log(log: &Path, now: Timestamp) -> io::Result<PathBuf> {
+fn rename_log(log: &Path, now: Timestamp, compress_until: Instant) -> io::Result<PathBuf> {
     let mut old = rotated_files(log)?;
     let is = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);
     // A pod that mounts this folder can create links and FIFOs in it.
@@ -116,7 +148,8 @@ fn rename_log(log: &Path, now: Timestamp) -> io::Result<PathBuf> {
     for path in old.drain(..excess) {
         fs::remove_file(path)?;
     }
-    for path in old.iter().filter(|path| !is(path, COMPRESSED)) {
+    let is_short = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.len() <= COMPRESSED_BYTES_MAX);
+    for path in old.iter().filter(|path| !is(path, COMPRESSED) && is_short(path) && Instant::now() < compress_until) {
         compress(path)?;
     }
     let to = with_suffix(log, &now.strftime("%Y%m%d-%H%M%S").to_string());
@@ -176,6 +209,10 @@ mod tests {
     use std::io::Read;
     use std::os::unix::fs::MetadataExt;
 
+    fn in_an_hour() -> Instant {
+        Instant::now() + Duration::from_secs(3600)
+    }
+
     #[test]
     fn rotated_logs_are_compressed_and_the_oldest_are_removed() {
         let folder = tempfile::tempdir().unwrap();
@@ -184,7 +221,7 @@ mod tests {
         fs::write(folder.path().join("10.log"), "another").unwrap();
         for turn in 1..=6 {
             fs::write(&log, format!("turn {turn}")).unwrap();
-            rename_log(&log, Timestamp::from_second(turn).unwrap()).unwrap();
+            rename_log(&log, Timestamp::from_second(turn).unwrap(), in_an_hour()).unwrap();
         }
         let at = |second: i64, rest: &str| format!("0.log.19700101-00000{second}{rest}");
         assert_eq!(
@@ -210,7 +247,7 @@ mod tests {
         rustix::fs::mkfifoat(rustix::fs::CWD, with_suffix(&log, "20260101-000001"), mode).unwrap();
         std::os::unix::fs::symlink(&secret, with_suffix(&log, "20260101-000002.tmp")).unwrap();
         fs::write(&log, "new").unwrap();
-        rename_log(&log, Timestamp::UNIX_EPOCH).unwrap();
+        rename_log(&log, Timestamp::UNIX_EPOCH, in_an_hour()).unwrap();
         assert_eq!(file_names(folder.path()), ["0.log.19700101-000000", "secret"]);
         assert_eq!(fs::read_to_string(&secret).unwrap(), "secret");
     }
@@ -232,6 +269,44 @@ mod tests {
     }
 
     #[test]
+    fn a_file_is_not_compressed_if_it_is_very_long_or_the_check_is_late() {
+        for (bytes, compress_until) in [(1, Instant::now()), (COMPRESSED_BYTES_MAX + 1, in_an_hour())] {
+            let folder = tempfile::tempdir().unwrap();
+            let log = folder.path().join("0.log");
+            File::create(with_suffix(&log, "1")).unwrap().set_len(bytes).unwrap();
+            fs::write(&log, "new").unwrap();
+            rename_log(&log, Timestamp::UNIX_EPOCH, compress_until).unwrap();
+            assert_eq!(file_names(folder.path()), ["0.log.1", "0.log.19700101-000000"], "{bytes} bytes");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_log_of_an_ended_container_is_checked_again_only_if_it_has_grown() {
+        let runtime = FaultyRuntime::new();
+        let mut ended = HashSet::new();
+        for (bytes, is_checked) in [(11, true), (11, false), (11, false), (12, true)] {
+            runtime.forget_calls();
+            ended = rotate_all(&runtime, vec![Log { pod_uid: "u".into(), path: "0.log".into(), bytes }], &ended).await;
+            assert_eq!(runtime.was_called("list_containers"), is_checked, "{bytes}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_log_of_a_running_container_is_renamed_and_reopened() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut runtime, pod) = (FaultyRuntime::new(), SandboxConfig::default());
+        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
+        let container = runtime.create_container(&sandbox, &ContainerConfig::default(), &pod).await.unwrap();
+        runtime.start_container(&container).await.unwrap();
+        let path = root.path().join("0.log");
+        fs::write(&path, "long").unwrap();
+        runtime.log_path = path.display().to_string();
+        let log = Log { pod_uid: pod.uid, path: path.clone(), bytes: 4 };
+        assert!(rotate_all(&runtime, vec![log], &HashSet::new()).await.is_empty());
+        assert!(runtime.was_called("reopen_container_log") && !path.exists());
+    }
+
+    #[test]
     fn logs_that_are_too_long_are_found_with_their_pods() {
         let root = tempfile::tempdir().unwrap();
         let folders = LogFolders::new(root.path(), Some(root.path().join("log/pods")));
@@ -240,7 +315,7 @@ mod tests {
         for (name, length) in [("0.log", 11), ("1.log", 10), ("0.log.20260101-000000", 99)] {
             fs::write(container.join(name), "x".repeat(length)).unwrap();
         }
-        let wanted = Log { pod_uid: "u-1".to_owned(), path: container.join("0.log") };
+        let wanted = Log { pod_uid: "u-1".to_owned(), path: container.join("0.log"), bytes: 11 };
         assert_eq!(too_long(&folders, 10), [wanted]);
     }
 }
