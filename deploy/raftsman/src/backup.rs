@@ -108,6 +108,13 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     if data_dir.join(crate::server::etcd::FOLDER).exists() {
         bail!("the state of this server is in etcd (--etcd-servers), and not in {}", data_dir.display());
     }
+    if let Some(server) = server_of_store(data_dir) {
+        bail!(
+            "{} is only the store of a server, so the backup would lack its keys; use --data-dir {}",
+            data_dir.display(),
+            server.display()
+        );
+    }
     let mut target = Target::create(file)?;
     let is_running = socket::receive(data_dir, &mut target)?;
     if !is_running {
@@ -122,6 +129,13 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     }
     target.commit()?;
     Ok(archive)
+}
+
+/// The data directory of a server, if `directory` is its folder `store`.
+fn server_of_store(directory: &Path) -> Option<PathBuf> {
+    let directory = std::path::absolute(directory).ok()?;
+    let is_store = directory.ends_with("store") && !directory.join("store").is_dir();
+    directory.parent().filter(|parent| is_store && parent.join(attached::PKI).is_dir()).map(Path::to_owned)
 }
 
 /// Fails if the new backup has a defect that the one in `file` does not have.

@@ -175,6 +175,16 @@ mod tests {
     }
 
     #[test]
+    fn the_store_of_a_server_is_not_saved_without_its_keys() {
+        let folder = tempfile::tempdir().unwrap();
+        let [server, backup] = ["server", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&server);
+        let error = crate::backup::save(&server.join("store/"), &backup).map(drop).unwrap_err();
+        assert!(error.to_string().ends_with(&format!("use --data-dir {}", server.display())), "{error:#}");
+        assert!(!backup.exists());
+    }
+
+    #[test]
     fn a_server_that_never_wrote_its_settings_is_restored_as_a_server() {
         let folder = tempfile::tempdir().unwrap();
         let [old, new, backup] = ["old", "new", "backup"].map(|name| folder.path().join(name));
