@@ -4,6 +4,8 @@
 //! same number, and the history is marked as compacted. So no client sees a revision twice or a lower one, for the store as a
 //! whole or for one key, and watches from old revisions are cancelled instead of missing events. The cluster gets new ids,
 //! and members of the old one reject its messages.
+//!
+//! A backup has no record of earlier restores. deploy/RESTORE.md lists when a restore soon after another one can lower revisions.
 
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
