@@ -1,7 +1,8 @@
 //! Moves watches away from a server whose store has lost its leader. The other servers may continue without it.
 //!
 //! Watches end as at their timeout, so clients resume them without a list. New ones are short instead of rejected: if all servers
-//! are without a leader, clients still get the cached objects, and are not in a backoff when the quorum returns.
+//! are without a leader, clients still get the cached objects, and are not in a backoff when the quorum returns. A new watch without
+//! `sendInitialEvents` gets 410 if it times out between its initial events.
 
 use super::{Call, Handlers};
 use api_storage::{ResourceStore, Storage, WatchOptions};

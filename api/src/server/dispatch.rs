@@ -172,7 +172,7 @@ impl App {
         if caller.reads_too_little() {
             return Ok(Rejected::IN_FLIGHT.response());
         }
-        // Such a request has no path. hyper keeps its frames until the response, and no limit counts them.
+        // CONNECT over HTTP/2 has no path, and must not wait: hyper keeps its frames until the response, and no limit counts them.
         if request.method() == Method::CONNECT && request.version() == Version::HTTP_2 {
             return Err(Status::method_not_allowed());
         }

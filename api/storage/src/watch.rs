@@ -217,7 +217,7 @@ impl Watch {
             Due::Bookmark => self.bookmark_is_due(),
             Due::End => {
                 match &self.state {
-                    State::Initial(initial) if initial.hides_early_end() => {
+                    State::Initial(initial) if initial.resume_would_miss_objects() => {
                         self.expire_initial_events(initial.revision(), items);
                     }
                     _ => self.end_with_bookmark(context, items),

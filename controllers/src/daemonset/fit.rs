@@ -100,7 +100,9 @@ pub(super) fn is_updated(set: &DaemonSet, hash: &str, pod: &Pod) -> bool {
 }
 
 fn generation(set: &DaemonSet) -> Option<&str> {
-    number_annotation::<i64>(&set.metadata, SET_GENERATION).and(annotation(&set.metadata, SET_GENERATION))
+    // The number is only checked: the label is compared as text.
+    number_annotation::<i64>(&set.metadata, SET_GENERATION)?;
+    annotation(&set.metadata, SET_GENERATION)
 }
 
 /// The tolerations that each pod gets in addition to those of the template.

@@ -82,7 +82,7 @@ impl Initial {
 
     /// True if the client would not notice that the watch ends now. It would resume from the revision of its last event, and miss the
     /// remaining objects that are older.
-    pub(crate) fn hides_early_end(&self) -> bool {
+    pub(crate) fn resume_would_miss_objects(&self) -> bool {
         self.has_delivered && !self.ends_with_bookmark
     }
 

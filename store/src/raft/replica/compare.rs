@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_suspended_member_reports_that_it_has_lost_its_leader() {
+    async fn a_suspended_member_reports_that_it_is_cut_off() {
         let folder = tempfile::tempdir().unwrap();
         let member = start(folder.path()).await;
         assert!(!member.client().is_cut_off());

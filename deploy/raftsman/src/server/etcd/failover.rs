@@ -335,9 +335,9 @@ mod tests {
         let store = Failover::new(&urls, None, &Handle::current()).unwrap();
         let mut follow = Box::pin(store.follow());
         tokio::time::pause();
-        for (duration, is_lost) in [(PROBE_TIMEOUT + 2 * PROBE_INTERVAL, false), (PROBE_TIMEOUT, true)] {
+        for (duration, is_cut_off) in [(PROBE_TIMEOUT + 2 * PROBE_INTERVAL, false), (PROBE_TIMEOUT, true)] {
             tokio::time::timeout(duration, &mut follow).await.unwrap_err();
-            assert_eq!(store.is_cut_off(), is_lost);
+            assert_eq!(store.is_cut_off(), is_cut_off);
         }
         tokio::time::resume();
 
