@@ -173,7 +173,7 @@ where
             return too_large;
         }
         held.add(data.len());
-        // Without `usage`, the body does not come directly from a connection.
+        // Without `usage`, the body does not come directly from a connection, so one frame needs no copy.
         if usage.is_none() && joined.is_empty() && body.is_end_stream() {
             return Ok(data);
         }

@@ -52,12 +52,12 @@ pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
 }
 
 /// Rotates the logs of running containers, and returns the others. Logs in `ended` are skipped, because they have not grown since the
-/// last call. The logs of a pod must follow each other.
+/// last call. `long` must be grouped by pod.
 async fn rotate_all(runtime: &dyn Runtime, long: Vec<Log>, ended: &HashSet<Log>) -> HashSet<Log> {
     let (mut still_ended, long): (Vec<_>, Vec<_>) = long.into_iter().partition(|log| ended.contains(log));
     let compress_until = Instant::now() + PERIOD;
     for logs in long.chunk_by(|one, next| one.pod_uid == next.pod_uid) {
-        // Once per pod, because it makes a call for each container.
+        // Listed once per pod, because a list makes one call to the runtime for each container.
         let containers = match runtime.list_containers(Some(&logs[0].pod_uid)).await {
             Ok(containers) => containers,
             Err(error) => {
@@ -134,7 +134,7 @@ async fn rotate(runtime: &dyn Runtime, container_id: &str, log: &Path, compress_
     Err(error.to_string())
 }
 
-/// Removes the oldest rotated files, compresses the others, and renames the current log. Returns its new path.
+/// Removes the oldest rotated files, compresses the others until `compress_until`, and renames the current log. Returns its new path.
 fn rename_log(log: &Path, now: Timestamp, compress_until: Instant) -> io::Result<PathBuf> {
     let mut old = rotated_files(log)?;
     let is = |path: &Path, extension: &str| path.extension().is_some_and(|own| own == extension);

@@ -48,7 +48,7 @@ pub enum Outcome {
     Unknown(String),
 }
 
-/// A probe of a container that is ready to run.
+/// A container's probe with its expanded command, for repeated runs.
 pub struct Prepared<'a> {
     container: &'a Container,
     probe: &'a Probe,
