@@ -135,7 +135,9 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
 fn server_of_store(directory: &Path) -> Option<PathBuf> {
     let directory = std::path::absolute(directory).ok()?;
     let is_store = directory.ends_with("store") && !directory.join("store").is_dir();
-    directory.parent().filter(|parent| is_store && parent.join(attached::PKI).is_dir()).map(Path::to_owned)
+    // A store that runs alone can have its own certificates in a folder `pki`, too.
+    let has_keys = |parent: &Path| parent.join(attached::PKI).join("service-account.key").exists();
+    directory.parent().filter(|parent| is_store && has_keys(parent)).map(Path::to_owned)
 }
 
 /// Fails if the new backup has a defect that the one in `file` does not have.

@@ -182,6 +182,10 @@ mod tests {
         let error = crate::backup::save(&server.join("store/"), &backup).map(drop).unwrap_err();
         assert!(error.to_string().ends_with(&format!("use --data-dir {}", server.display())), "{error:#}");
         assert!(!backup.exists());
+
+        // Without this key, the folders are those of a store that runs alone.
+        std::fs::remove_file(server.join("pki/service-account.key")).unwrap();
+        crate::backup::save(&server.join("store"), &backup).unwrap();
     }
 
     #[test]
