@@ -1,0 +1,129 @@
+//! Serves the paths that are not resources: health, metrics, version, discovery, OpenAPI and the keys of tokens.
+
+use super::App;
+use crate::auth::jwks;
+use crate::discovery::Discovery;
+use crate::filters::capacity::Capacity;
+use crate::handlers::negotiate;
+use crate::http::{Body, RequestContext, respond};
+use crate::snapshot::Snapshot;
+use crate::version;
+use ::http::request::Parts;
+use ::http::{HeaderValue, Method, Response, StatusCode};
+use api_machinery::status::Status;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl App {
+    /// Responds to a path that is not a resource.
+    ///
+    /// kube-apiserver serves some of these paths through a router that allows only GET, and the others through a mux that treats
+    /// every method as GET.
+    pub(super) async fn document(&self, cx: &RequestContext, head: &Parts) -> Result<Response<Body>, Status> {
+        let (snapshot, info) = (&self.registry.snapshot(), &cx.info);
+        let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
+        let produced: Option<&[&str]> = match path {
+            "/version" | "/.well-known/openid-configuration" => Some(&["application/json"]),
+            "/openid/v1/jwks" => Some(&["application/jwk-set+json"]),
+            _ => None,
+        };
+        if (produced.is_some() || path.starts_with("/api") && self.discovery(snapshot).routes(path))
+            && head.method != Method::GET
+        {
+            return Err(Status::method_not_allowed());
+        }
+        if let Some(produced) = produced {
+            negotiate::admit(headers, produced)?;
+        }
+        let query = info.query();
+        if let Some(response) = self.health.reply(info.path(), query).await {
+            return Ok(response);
+        }
+        if let Capacity::Fair(fairness) = &self.capacity
+            && let Some(text) = fairness.dump(info.path(), !query.text("includeRequestDetails").is_empty())
+        {
+            return Ok(respond::with_type(StatusCode::OK, respond::TEXT, text.into()));
+        }
+        let found = match path {
+            "/version" => Some(respond::json(StatusCode::OK, version::document())),
+            "/metrics" => Some(respond::with_type(
+                StatusCode::OK,
+                HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"),
+                daemon::metrics::render().into(),
+            )),
+            "/metrics/slis" => Some(self.health.slis().await),
+            "/openid/v1/jwks" => Some(jwks::keys(&self.tokens)),
+            "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, &self.jwks_uri)),
+            "" if info.path().len() > 1 => None,
+            _ if info.path() == "/openapi/v3/" => return self.missing_path(snapshot, info.path()),
+            _ if path.starts_with("/openapi/") => {
+                let _user_turn = self.openapi_user_turns.take(&cx.user, Duration::MAX).await;
+                // Generating a document takes too long for a thread that serves other requests.
+                let (snapshot, path, query, headers) =
+                    (Arc::clone(snapshot), path.to_owned(), query.clone(), headers.clone());
+                let turn = Arc::clone(&self.openapi_turn).lock_owned().await;
+                let respond = move || {
+                    let _turn = turn;
+                    snapshot.openapi().reply(&path, &query, &headers)
+                };
+                tokio::task::spawn_blocking(respond).await.map_err(Status::internal_error)?
+            }
+            _ => self.discovery(snapshot).reply(path, headers)?,
+        };
+        found.map_or_else(|| self.missing_path(snapshot, path), Ok)
+    }
+
+    fn discovery<'a>(&self, snapshot: &'a Snapshot) -> &'a Discovery {
+        snapshot.discovery(&self.health, self.advertise)
+    }
+
+    /// 404 in the format of kube-apiserver: a `Status` from its router for paths below served ones, text from its mux for
+    /// all others.
+    fn missing_path(&self, snapshot: &Snapshot, path: &str) -> Result<Response<Body>, Status> {
+        if path.starts_with("/openapi/v3/") {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_FOUND;
+            return Ok(response);
+        }
+        let (parent, _) = path.rsplit_once('/').unwrap_or_default();
+        let served = parent == "/version" || parent.starts_with("/api") && self.discovery(snapshot).serves(parent);
+        if served && parent != "/apis" { Err(Status::unknown_resource()) } else { Ok(not_found()) }
+    }
+}
+
+/// The 404 of kube-apiserver's mux.
+pub(super) fn not_found() -> Response<Body> {
+    respond::text(StatusCode::NOT_FOUND, "404 page not found\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::audit::{self, Mode};
+    use crate::auth::UserInfo;
+    use crate::http::RequestBody;
+    use ::http::Request;
+    use daemon::Supervisor;
+
+    #[tokio::test]
+    async fn only_one_openapi_request_of_a_user_is_ahead_of_other_users() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+        let (app, user) = (server.app(), Arc::new(UserInfo::new("jane", ["x"])));
+        let get = || {
+            let request = Request::get("/openapi/v3/missing").body(RequestBody::default()).unwrap();
+            Box::pin(Arc::clone(app).serve_local(Arc::clone(&user), request))
+        };
+        // Renews the budget of the task, so that each poll reaches its queue.
+        tokio::task::yield_now().await;
+        let running = app.openapi_turn.lock().await;
+        let (mut first, mut second, mut other_user) = (get(), get(), Box::pin(app.openapi_turn.lock()));
+        assert!(futures::poll!(&mut first).is_pending());
+        assert!(futures::poll!(&mut second).is_pending());
+        assert!(futures::poll!(&mut other_user).is_pending());
+        drop(running);
+        assert_eq!(first.await.status(), StatusCode::NOT_FOUND);
+        assert!(futures::poll!(&mut other_user).is_ready());
+        assert_eq!(second.await.status(), StatusCode::NOT_FOUND);
+    }
+}
