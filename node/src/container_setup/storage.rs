@@ -199,7 +199,7 @@ impl ContainerSetup {
         }
         // A driver or an `fsGroup` can take minutes, during which other pods need the slot for long ConfigMaps.
         drop((sources, slot));
-        errors.extend(mount_claims(&self.settings().root, pod, bound).await.unwrap_or_else(|error| vec![error]));
+        errors.extend(mount_claims(&self.settings().root, pod, bound).await);
         errors.extend(self.ensure_remote(pod, remote, state).await.err());
         if let Some(first) = errors.into_iter().next() {
             return Err(first);
@@ -248,14 +248,10 @@ impl ContainerSetup {
     }
 }
 
-/// Mounts the volumes of claims that are on the node. `bound` has their sources by their names in the pod. Returns the errors of single volumes.
-async fn mount_claims(
-    root: &Path,
-    pod: &Pod,
-    mut bound: BTreeMap<String, claims::Source>,
-) -> Result<Vec<String>, String> {
+/// Mounts the volumes of claims that are on the node. `bound` has their sources by their names in the pod. Returns the errors.
+async fn mount_claims(root: &Path, pod: &Pod, mut bound: BTreeMap<String, claims::Source>) -> Vec<String> {
     if bound.is_empty() {
-        return Ok(Vec::new());
+        return Vec::new();
     }
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let jobs: Vec<_> = volumes.filter_map(|volume| Some((bound.remove(&volume.name)?, volume.clone()))).collect();
@@ -271,7 +267,7 @@ async fn mount_claims(
         });
         Ok(errors.collect())
     });
-    errors.await.map_err(|error| error.to_string())
+    errors.await.unwrap_or_else(|error| vec![error.to_string()])
 }
 
 /// Mounts the volume of a claim that is on the node.
