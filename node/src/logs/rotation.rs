@@ -150,7 +150,11 @@ fn rename_log(log: &Path, now: Timestamp, compress_until: Instant) -> io::Result
     }
     let is_short = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.len() <= COMPRESSED_BYTES_MAX);
     for path in old.iter().filter(|path| !is(path, COMPRESSED) && is_short(path) && Instant::now() < compress_until) {
-        compress(path)?;
+        // The log must be renamed on a full disk, too: only rotated files are ever removed.
+        if let Err(error) = compress(path) {
+            tracing::warn!(log = %path.display(), %error, "failed to compress a rotated log");
+            tree::remove(&with_suffix(path, UNFINISHED)).ok();
+        }
     }
     let to = with_suffix(log, &now.strftime("%Y%m%d-%H%M%S").to_string());
     fs::rename(log, &to)?;
@@ -278,6 +282,18 @@ mod tests {
             rename_log(&log, Timestamp::UNIX_EPOCH, compress_until).unwrap();
             assert_eq!(file_names(folder.path()), ["0.log.1", "0.log.19700101-000000"], "{bytes} bytes");
         }
+    }
+
+    #[test]
+    fn a_log_is_renamed_although_an_older_file_cannot_be_compressed() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("0.log");
+        // The name has the maximum length, so there can be no file with a further extension.
+        let older = with_suffix(&log, &"1".repeat(255 - "0.log.".len()));
+        fs::write(&older, "old").unwrap();
+        fs::write(&log, "new").unwrap();
+        let renamed = rename_log(&log, Timestamp::UNIX_EPOCH, in_an_hour()).unwrap();
+        assert_eq!([older, renamed].map(|path| fs::read_to_string(path).unwrap()), ["old", "new"]);
     }
 
     #[tokio::test]
