@@ -68,7 +68,7 @@ impl Save {
         warn_if_incomplete(&archive);
         let files = archive.files()?;
         warn_if_keys_are_lacking(&files);
-        if files.iter().any(|file| file.name == SETTINGS_FILE) && !data_dir.join(SETTINGS_FILE).exists() {
+        if attached::is_of_server(&files) && !data_dir.join(SETTINGS_FILE).exists() {
             eprintln!("warning: {} has no {SETTINGS_FILE}: the backup lacks the server's settings", data_dir.display());
         }
         for named::Named { setting, path } in named::lacking(&files) {
@@ -94,6 +94,13 @@ fn check_no_alarm(archive: &Archive) -> Result<()> {
 
 fn check_keys(archive: &Archive) -> Result<()> {
     attached::check(&archive.files()?)
+}
+
+fn check_is_of_server(archive: &Archive) -> Result<()> {
+    if !attached::is_of_server(&archive.files()?) {
+        bail!("the new backup has only a store, without the keys and settings of a server");
+    }
+    Ok(())
 }
 
 pub(crate) fn warn_if_keys_are_lacking(files: &[AttachedFile]) {
@@ -143,7 +150,7 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
 /// Fails if the new backup has a defect that the one in `file` does not have.
 fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
-    for check in [check_no_alarm, check_complete, check_keys] {
+    for check in [check_no_alarm, check_complete, check_is_of_server, check_keys] {
         if let Err(error) = check(new)
             && Archive::open(file).is_ok_and(|old| check(&old).is_ok())
         {

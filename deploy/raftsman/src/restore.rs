@@ -189,6 +189,19 @@ mod tests {
     }
 
     #[test]
+    fn the_backup_of_a_server_is_not_replaced_by_that_of_a_store() {
+        let folder = tempfile::tempdir().unwrap();
+        let [server, other_disk, backup] = ["server", "other-disk", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&server);
+        crate::backup::save(&server, &backup).unwrap();
+        let complete = std::fs::read(&backup).unwrap();
+        std::fs::rename(server.join("store"), &other_disk).unwrap();
+        let error = crate::backup::save(&other_disk, &backup).map(drop).unwrap_err();
+        assert!(error.to_string().contains("has only a store"), "{error:#}");
+        assert!(std::fs::read(&backup).unwrap() == complete);
+    }
+
+    #[test]
     fn a_server_that_never_wrote_its_settings_is_restored_as_a_server() {
         let folder = tempfile::tempdir().unwrap();
         let [old, new, backup] = ["old", "new", "backup"].map(|name| folder.path().join(name));

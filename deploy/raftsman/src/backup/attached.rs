@@ -58,11 +58,16 @@ fn collect_with_key_file(data_dir: &Path, key_file: Option<&Path>) -> Result<Vec
         files.push(read(path, encryption)?);
     }
     files.extend(named::collect(&settings));
-    if data_dir.join("store").is_dir() && files.iter().all(|file| file.name != SETTINGS_FILE) {
+    if data_dir.join("store").is_dir() && !is_of_server(&files) {
         // The file was lost, or an earlier version did not write it. A restore recognizes the backup of a server by it.
         files.push(AttachedFile { name: SETTINGS_FILE.to_owned(), content: Vec::new() });
     }
     Ok(files)
+}
+
+/// True for the files of a server, and false for those of a store that runs alone.
+pub(super) fn is_of_server(files: &[AttachedFile]) -> bool {
+    files.iter().any(|file| file.name == SETTINGS_FILE)
 }
 
 /// Fails if these are the files of a server, and one that a restore needs is missing, truncated or invalid.
