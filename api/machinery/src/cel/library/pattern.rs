@@ -8,7 +8,7 @@ use crate::cel::{EvalError, Outcome, Val, failed};
 use regex_automata::meta::{BuildError, Regex};
 use shape::Shape;
 use std::borrow::Cow;
-use syntax::translate;
+use syntax::{Translation, translate};
 
 /// Limits for the memory of a compiled expression. They are tried in this order, each at its cost. Larger expressions are rejected.
 const COMPILED_BYTES_MAX: [usize; 3] = [16 << 10, 256 << 10, 2 << 20];
@@ -30,8 +30,12 @@ const STATES_PER_UNIT: usize = 4;
 /// Approximate number of ranges in a large class, and in the union of any number of them.
 const LARGE_CLASS_RANGES: usize = 750;
 const LARGE_UNION_RANGES: usize = 3000;
+/// Maximum number of separate ranges that ASCII characters, `\xHH` and octal escapes can form; their code points are below 512.
+const SMALL_UNION_RANGES: usize = 256;
 /// Ranges of a class that a union passes over for one unit of cost.
 const UNION_RANGES_PER_UNIT: usize = 8;
+/// Bytes of a pattern whose items are copied to an outer group for one unit of cost.
+const COPIED_BYTES_PER_UNIT: usize = 2;
 /// Steps of the worst case that cost as much as a byte. Usual searches take far fewer steps, and rarely read beyond a match.
 const SEARCH_STEPS_PER_BYTE: usize = 16;
 const OVERRUN_STEPS_PER_BYTE: usize = 64;
@@ -73,7 +77,8 @@ impl Compiled {
         let translation = translate(pattern).map_err(|message| regex::Error::Syntax(message.to_owned()))?;
         let limits = Regex::config().nfa_size_limit(Some(bytes_max)).hybrid_cache_capacity(CACHE_BYTES_MAX);
         // No limit applies to a prefilter, and that of a pattern of 120 bytes can take 48 MiB.
-        let built = Regex::builder().configure(limits.auto_prefilter(false)).build(&translation.text);
+        // A complete DFA would be built in advance, and that work is not charged.
+        let built = Regex::builder().configure(limits.auto_prefilter(false).dfa(false)).build(&translation.text);
         Ok(Self { regex: built.map_err(|error| build_error(&error))?, shape: translation.shape })
     }
 
@@ -176,22 +181,37 @@ fn parsing_cost(pattern: &str) -> usize {
     pattern.len() * 10 + classes + unions_cost(pattern)
 }
 
-/// The cost of looking up the other cases of the code points in ranges, and of compiling each copy in repetitions. The memory limit
-/// does not bound the latter, because equal alternatives share their states.
+/// The cost of looking up the other cases of the code points in ranges, of nested groups, and of compiling each copy in repetitions.
+/// The memory limit does not bound the last, because equal alternatives share their states.
 fn expansion_cost(pattern: &str) -> usize {
     let Ok(translation) = translate(pattern) else { return 0 };
-    translation.folded_characters / FOLDED_CHARACTERS_PER_UNIT + translation.shape.states / STATES_PER_UNIT
+    let Translation { shape, folded_characters, wide_members, .. } = &translation;
+    // Each copy of a class passes over all its ranges beyond ASCII, even if they share their states.
+    let copies = (shape.states / STATES_PER_UNIT).saturating_add(shape.copies.saturating_mul(*wide_members));
+    nesting_cost(pattern, &translation)
+        .saturating_add(copies)
+        .saturating_add(folded_characters / FOLDED_CHARACTERS_PER_UNIT)
+}
+
+/// The cost of groups within groups. At each level, the crate `regex` copies the items of the inner group and joins its classes again.
+fn nesting_cost(pattern: &str, translation: &Translation) -> usize {
+    let small_unions = unions(pattern) * translation.members.min(SMALL_UNION_RANGES) / UNION_RANGES_PER_UNIT;
+    let level = (pattern.len() / COPIED_BYTES_PER_UNIT + small_unions).saturating_add(unions_cost(pattern));
+    level.saturating_mul(translation.depth.saturating_sub(1))
 }
 
 /// The cost of joining classes, as in `[\pL\d]` or `\pL|\d`. The crate `regex` sorts all ranges again for each class that it adds.
 /// Only characters beyond ASCII can form many ranges.
 fn unions_cost(pattern: &str) -> usize {
-    let classes = ascii_classes(pattern) + count(pattern, &[r"\p", r"\P"]);
-    // If case is ignored, the characters between two classes are a further class.
-    let unions = count(pattern, &["|"]) + classes * if has_flags(pattern) { 2 } else { 1 };
     let characters = pattern.chars().filter(|character| !character.is_ascii()).count() + count(pattern, &[r"\x{"]);
     let ranges = characters + (large_classes(pattern) * LARGE_CLASS_RANGES).min(LARGE_UNION_RANGES);
-    unions.saturating_mul(ranges) / UNION_RANGES_PER_UNIT
+    unions(pattern).saturating_mul(ranges) / UNION_RANGES_PER_UNIT
+}
+
+fn unions(pattern: &str) -> usize {
+    let classes = ascii_classes(pattern) + count(pattern, &[r"\p", r"\P"]);
+    // If case is ignored, the characters between two classes are a further class.
+    count(pattern, &["|"]) + classes * if has_flags(pattern) { 2 } else { 1 }
 }
 
 /// Counts Unicode classes and, if a flag can make the expression ignore case, ranges that reach beyond ASCII.
@@ -356,6 +376,29 @@ mod tests {
             let regex = compile(pattern, |_| Ok(())).unwrap().regex;
             assert!(regex.is_match("\u{c}1") && !regex.is_match("a"), "{pattern}");
         }
+    }
+
+    #[test]
+    fn each_level_of_nested_groups_is_charged() {
+        let octal: String = (0..0o777).step_by(2).map(|code| format!(r"\{code:03o}")).collect();
+        for (inner, end, deep) in [
+            (format!(r"\pL{}", "|[ab]".repeat(500)), "|xy)", 120),
+            (format!("[{octal}](?i){}", "|b".repeat(500)), "|xy)", 20),
+            ("$".repeat(7000), "$)", 120),
+        ] {
+            let is_kept = |depth: usize| {
+                let pattern = format!("{}{inner}{}{{0}}", "(".repeat(depth), end.repeat(depth));
+                Allowance::small().compile(&pattern).unwrap().is_some()
+            };
+            assert_eq!([1, deep].map(is_kept), [true, false], "{inner:.8}");
+        }
+    }
+
+    #[test]
+    fn each_copy_of_a_class_with_many_ranges_is_charged() {
+        let class: String = ('\u{10000}'..).step_by(64).take(500).collect();
+        let is_paid = |copies: usize| Compiled::charge(&format!("[{class}]{{{copies}}}"), &mut 100_000).is_some();
+        assert_eq!([1, 1000].map(is_paid), [true, false]);
     }
 
     #[test]

@@ -19,6 +19,12 @@ pub(super) struct Translation {
     /// Code points that the crate `regex` looks up to ignore case: at most those of all ranges and of each `\p{Any}`. No other named
     /// class needs more than 7,000 lookups, even if it is negated.
     pub(super) folded_characters: usize,
+    /// The greatest number of groups within each other.
+    pub(super) depth: usize,
+    /// The characters and ranges in all classes.
+    pub(super) members: usize,
+    /// Those of them that may be beyond ASCII.
+    pub(super) wide_members: usize,
 }
 
 /// In Go, `\d` and its like match only ASCII, classes have no set operations, names of groups can repeat, and a brace that begins
@@ -31,8 +37,8 @@ pub(super) fn translate(pattern: &str) -> Parsed<Translation> {
     if !translator.outer.is_empty() {
         return Err("missing closing )");
     }
-    let Translator { out, group, folded_characters, .. } = translator;
-    Ok(Translation { text: out, shape: group.shape(), folded_characters })
+    let Translator { out, group, folded_characters, depth, members, wide_members, .. } = translator;
+    Ok(Translation { text: out, shape: group.shape(), folded_characters, depth, members, wide_members })
 }
 
 #[derive(Default)]
@@ -45,6 +51,9 @@ struct Translator {
     /// True if the flag `i` has occurred.
     may_ignore_case: bool,
     folded_characters: usize,
+    depth: usize,
+    members: usize,
+    wide_members: usize,
     is_after_repetition: bool,
 }
 
@@ -135,7 +144,8 @@ impl Translator {
             &text[1..]
         };
         self.outer.push(std::mem::take(&mut self.group));
-        if self.outer.len() > DEPTH_MAX { Err("expression nests too deeply") } else { Ok(rest) }
+        self.depth = self.depth.max(self.outer.len());
+        if self.depth > DEPTH_MAX { Err("expression nests too deeply") } else { Ok(rest) }
     }
 
     /// Translates the class at the beginning of the text, and returns the rest.
@@ -168,6 +178,8 @@ impl Translator {
     /// Translates a character or a range within a class, and returns the rest.
     fn range<'t>(&mut self, text: &'t str) -> Parsed<&'t str> {
         let rest = member(text, &mut self.out)?;
+        self.members += 1;
+        self.wide_members += usize::from(may_be_wide(text));
         // Any other dash is an ordinary character.
         let Some(last) = rest.strip_prefix('-').filter(|last| !last.starts_with(']')) else { return Ok(rest) };
         if is_named_class(last) {
@@ -231,6 +243,11 @@ fn code_point(text: &str) -> Option<usize> {
         None => text.chars().next().filter(|first| *first != '\\'),
     };
     character.map(|character| character as usize)
+}
+
+/// True if the text begins with a character beyond ASCII, or with an escape sequence that can stand for one.
+fn may_be_wide(text: &str) -> bool {
+    matches!(text.as_bytes(), [0x80..=0xff, ..] | [b'\\', b'x' | b'0'..=b'7', ..])
 }
 
 /// True for `\p{Any}` and `\P{Any}` in every spelling that the crate `regex` accepts, such as `\p{gc=A_ny}`.
