@@ -286,6 +286,24 @@ fn an_attribute_with_its_domain_overrides_the_same_name_without_one() {
 }
 
 #[test]
+fn the_attributes_of_devices_count_for_the_limit_of_a_search() {
+    let mut alternative = select("false");
+    alternative["deviceClassName"] = request("r", json!({}))["exactly"]["deviceClassName"].clone();
+    let alternatives = (0..8).map(|name| {
+        alternative["name"] = format!("a{name}").into();
+        alternative.clone()
+    });
+    let claim = json!({"requests": [{"name": "r", "firstAvailable": alternatives.collect::<Value>()}]});
+    for (count, is_timed_out) in [(0, false), (32, true)] {
+        let attributes: serde_json::Map<_, _> =
+            (0..count).map(|name| (format!("a{name}"), json!({"int": 1}))).collect();
+        let many = (0..2500).map(|name| json!({"name": name.to_string(), "attributes": attributes})).collect();
+        let message = bench([many, devices(&[])], &claim).schedule(POD);
+        assert_eq!(message.contains("timed out"), is_timed_out, "{message}");
+    }
+}
+
+#[test]
 fn the_counters_of_devices_count_for_the_limit_of_a_search() {
     let counters: serde_json::Map<_, _> = (0..32).map(|name| (name.to_string(), json!({"value": "1"}))).collect();
     let device = |name: usize| json!({"name": name.to_string(), "consumesCounters": [{"counterSet": "many", "counters": counters}]});

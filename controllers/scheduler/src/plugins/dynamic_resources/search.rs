@@ -3,7 +3,7 @@
 use super::State;
 use super::inventory::{CounterId, Inventory, Offer};
 use super::request::Request;
-use super::selector::Selector;
+use super::selector::{Selector, Variable};
 use crate::framework::Rejection;
 use api_client::Key;
 use api_client::devices::{rule_selects, tolerates};
@@ -182,9 +182,14 @@ impl<'a> Search<'a> {
     }
 
     fn matches(&mut self, request: &Request, offer: &Offer) -> Result<bool, Rejection> {
+        if request.selectors.is_empty() {
+            return Ok(true);
+        }
+        self.charge(Variable::steps(offer))?;
+        let variable = Variable::of(offer);
         for (position, selector) in request.selectors.iter().enumerate() {
             self.charge(Selector::STEPS)?;
-            match selector.matches(offer, &self.state.limits.cel) {
+            match selector.matches(&variable, &self.state.limits.cel) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
                 // The budget is that of the cycle. The nodes that were found so far remain feasible.

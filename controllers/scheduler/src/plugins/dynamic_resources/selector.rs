@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 /// Length of all selectors of a pod, including those of its classes.
 const SELECTOR_BYTES_MAX: usize = 256 * 1024;
+/// Attributes and capacities of a device that are converted in one step of a search.
+const ENTRIES_PER_STEP: usize = 2;
 
 /// Compiles the selectors of one pod, and limits their memory.
 #[derive(Debug)]
@@ -41,24 +43,40 @@ impl Selector {
     /// Steps that an evaluation takes besides its CEL cost.
     pub(super) const STEPS: usize = 10;
 
-    pub(super) fn matches(&self, Offer { slice, device, .. }: &Offer, budget: &Budget) -> Result<bool, EvalError> {
-        let attributes = device.attributes.iter().flatten().filter_map(|(name, one)| Some((name, value(one)?)));
-        let capacity = device
-            .capacity
-            .iter()
-            .flatten()
-            .filter_map(|(name, one)| Some((name, Val::quantity(one.value.0.parse().ok()?))));
-        let device = Val::map(vec![
-            (Val::Str("driver"), Val::Str(&slice.driver)),
-            (Val::Str("allowMultipleAllocations"), Val::Bool(device.allow_multiple_allocations == Some(true))),
-            (Val::Str("attributes"), by_domain(&slice.driver, attributes)?),
-            (Val::Str("capacity"), by_domain(&slice.driver, capacity)?),
-        ])?;
-        self.program
-            .eval(&[device], budget)?
-            .as_bool()
-            .ok_or_else(|| EvalError::Failed("the result is not a bool".to_owned()))
+    pub(super) fn matches(&self, variable: &Variable, budget: &Budget) -> Result<bool, EvalError> {
+        let result = self.program.eval(&[variable.0.clone()?], budget)?;
+        result.as_bool().ok_or_else(|| EvalError::Failed("the result is not a bool".to_owned()))
     }
+}
+
+/// The variable `device`, which the selectors of a request share.
+pub(super) struct Variable<'a>(Result<Val<'a>, EvalError>);
+
+impl<'a> Variable<'a> {
+    pub(super) fn of(offer: &'a Offer) -> Self {
+        Self(device_value(offer))
+    }
+
+    /// Steps that [`Self::of`] takes.
+    pub(super) fn steps(Offer { device, .. }: &Offer) -> usize {
+        let attributes = device.attributes.as_ref().map_or(0, BTreeMap::len);
+        (attributes + device.capacity.as_ref().map_or(0, BTreeMap::len)) / ENTRIES_PER_STEP
+    }
+}
+
+fn device_value<'a>(Offer { slice, device, .. }: &'a Offer) -> Result<Val<'a>, EvalError> {
+    let attributes = device.attributes.iter().flatten().filter_map(|(name, one)| Some((name, value(one)?)));
+    let capacity = device
+        .capacity
+        .iter()
+        .flatten()
+        .filter_map(|(name, one)| Some((name, Val::quantity(one.value.0.parse().ok()?))));
+    Val::map(vec![
+        (Val::Str("driver"), Val::Str(&slice.driver)),
+        (Val::Str("allowMultipleAllocations"), Val::Bool(device.allow_multiple_allocations == Some(true))),
+        (Val::Str("attributes"), by_domain(&slice.driver, attributes)?),
+        (Val::Str("capacity"), by_domain(&slice.driver, capacity)?),
+    ])
 }
 
 /// Groups the attributes or capacities of a device. `NAME` means `DRIVER/NAME`; if both exist, the second one wins.
