@@ -45,6 +45,9 @@ const SERVER: TaskKind = TaskKind { name: "node server", on_error: OnError::Log 
 const CONNECTIONS_MAX: usize = 256;
 /// Addresses of clients with access that are remembered. Above this, all are forgotten and collected again.
 const KNOWN_ADDRESSES_MAX: usize = 1024;
+/// Size of the buffers of a connection, which also limits the head of a request. hyper parses leading empty lines again after each
+/// read, which takes quadratic time. The URL of an exec request can have 64 KiB.
+const BUFFER_BYTES_MAX: usize = 96 << 10;
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Longest connection of a client without access.
@@ -208,7 +211,10 @@ async fn serve(
     let (stream, backlog) = daemon::backlog::track(Bounded::new(stream));
     let service =
         service_fn(move |request: hyper::Request<hyper::body::Incoming>| backlog.clone().admit(service.call(request)));
-    let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let connection = http1::Builder::new()
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service)
+        .with_upgrades();
     let mut served = std::pin::pin!(async {
         connection.await.map_err(std::io::Error::other)?;
         let Some(session) = caller.session.lock().take() else { return Ok(()) };
@@ -322,6 +328,28 @@ mod tests {
             let mut stream = connect(&authority, None, address).await;
             stream.write_all(daemon::frames::PREFACE).await.unwrap();
             assert_ne!(stream.read_u8().await.ok(), Some(0), "the server has sent the beginning of a frame");
+        };
+        tokio::select! {
+            () = client => {}
+            () = accept(Arc::new(listener), certificates, Restrictions::default(), Router::new()) => unreachable!("it accepts forever"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_long_url_is_accepted_but_many_empty_lines_are_not() {
+        let authority = Authority::new();
+        let certificates = Arc::new(reloading(&authority));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let is_served = async |head: String| {
+            let (mut stream, mut status) = (connect(&authority, None, address).await, [0; 12]);
+            stream.write_all(head.as_bytes()).await.is_ok()
+                && stream.read_exact(&mut status).await.is_ok()
+                && status == *b"HTTP/1.1 404"
+        };
+        let client = async {
+            assert!(is_served(format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(65_000))).await);
+            assert!(!is_served("\n".repeat(3 * BUFFER_BYTES_MAX) + "GET / HTTP/1.1\r\n\r\n").await);
         };
         tokio::select! {
             () = client => {}

@@ -21,6 +21,9 @@ use crate::metrics::NetworkMetrics;
 
 /// Input that is read with one system call. h2 alone would read only the free part of its buffer, which is 8 KiB or less.
 const READ_BYTES: usize = 32 << 10;
+/// Size of the buffers for HTTP/1, which also limits the head of a request. hyper parses leading empty lines again after
+/// each read, which takes quadratic time.
+const HTTP1_BUFFER_BYTES_MAX: usize = 32 << 10;
 
 /// Any error of a connection.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -79,10 +82,40 @@ async fn serve_http1(
         let response = service.handle(request.map(Body::new));
         async move { Ok::<_, Infallible>(response.await) }
     });
-    let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(Yielding::new(io)), service));
+    let io = TokioIo::new(Yielding::new(io));
+    let mut connection = pin!(http1::Builder::new().max_buf_size(HTTP1_BUFFER_BYTES_MAX).serve_connection(io, service));
     if let Some(outcome) = stop.run_until_cancelled(connection.as_mut()).await {
         return Ok(outcome?);
     }
     connection.as_mut().graceful_shutdown();
     Ok(connection.await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+
+    #[derive(Clone)]
+    struct EmptyPage;
+
+    impl Service for EmptyPage {
+        fn handle(&self, _: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+            async { Response::default() }.boxed()
+        }
+
+        fn serve(&self, _: Exchange) -> BoxFuture<'static, ()> {
+            unreachable!("the test uses HTTP/1")
+        }
+    }
+
+    #[tokio::test]
+    async fn the_empty_lines_before_a_request_are_limited() {
+        for (lines, is_served) in [(2, true), (4 * HTTP1_BUFFER_BYTES_MAX, false)] {
+            let input = "\n".repeat(lines) + "GET / HTTP/1.0\r\n\r\n";
+            let (mut client, server) = tokio::io::duplex(input.len() + 1024);
+            tokio::io::AsyncWriteExt::write_all(&mut client, input.as_bytes()).await.unwrap();
+            assert_eq!(serve_http1(server, EmptyPage, CancellationToken::new()).await.is_ok(), is_served, "{lines}");
+        }
+    }
 }
