@@ -34,7 +34,7 @@ impl Driver {
         let mut driver = Self { socket, root, ..Self::default() };
         driver.node = driver.call("NodeGetInfo", ()).await?;
         driver.capabilities = driver.call("NodeGetCapabilities", ()).await?;
-        if driver.node.node_id.is_empty() { Err("NodeGetInfo: the node ID is empty".to_owned()) } else { Ok(driver) }
+        Ok(driver)
     }
 
     /// The maximum number of volumes on this node; 0 for no limit.

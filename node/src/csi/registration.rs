@@ -12,7 +12,7 @@ use api_machinery::names::is_dns1123_subdomain;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Resource};
+use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,6 +31,9 @@ const REGISTRATION_MAX: Duration = Duration::from_secs(30);
 /// Time after which unchanged drivers are written again. A deleted Node returns without its CSINode, topology labels and node IDs.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(5 * 60);
 const SOCKETS_MAX: usize = 256;
+/// Limits of the API. One entry that exceeds them would make the whole CSINode invalid.
+const NAME_BYTES_MAX: usize = 63;
+const NODE_ID_BYTES_MAX: usize = 256;
 const SERVICE: &str = "/pluginregistration.Registration";
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
@@ -115,21 +118,28 @@ impl Csi {
     async fn connect(&self, info: &PluginInfo, endpoint: &Path) -> Result<Plugin, String> {
         check(info)?;
         let driver = Driver::connect(&self.root, endpoint).await?;
+        check_node_id(&driver.node.node_id)?;
         Ok(Plugin::Registered(info.name.clone(), Arc::new(driver)))
     }
 
     /// Writes the registered drivers to the API server. Returns false if another call is needed.
     async fn announce(&self) -> Result<bool, String> {
         let (nodes, lists) = (Api::<Node>::all(self.client.clone()), Api::<CSINode>::all(self.client.clone()));
-        let (name, drivers) = (self.node_name.as_str(), self.drivers.borrow().clone());
+        let (name, mut drivers) = (self.node_name.as_str(), self.drivers.borrow().clone());
         let Some(node) = request("get the node", nodes.get_opt(name)).await? else { return Ok(false) };
+        let mut list = request("get the CSINode", lists.get_opt(name)).await?.unwrap_or_default();
+        for (driver, reason) in self.add_topology_labels(node.labels().clone(), &drivers).await? {
+            tracing::warn!(driver, reason, "failed to label the node with the topology of a CSI driver");
+            // As in the kubelet, a label that changes later does not remove a driver from the CSINode. That would prevent attachments.
+            if list.spec.drivers.iter().all(|listed| listed.name != driver) {
+                drivers.remove(&driver);
+            }
+        }
         let ids: Map = drivers.iter().map(|(name, driver)| (name.clone(), driver.node.node_id.clone())).collect();
         let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
-        let labels: Map = drivers.values().flat_map(|driver| topology(driver)).collect();
-        let patch = Patch::Merge(json!({"metadata": {"labels": labels, "annotations": {NODE_ID_ANNOTATION: ids}}}));
-        request("label the node for its CSI drivers", nodes.patch(name, &PatchParams::default(), &patch)).await?;
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {NODE_ID_ANNOTATION: ids}}}));
+        request("annotate the node for its CSI drivers", nodes.patch(name, &PatchParams::default(), &patch)).await?;
 
-        let mut list = request("get the CSINode", lists.get_opt(name)).await?.unwrap_or_default();
         // An entry that cannot be changed is removed now, and added by the next call.
         let is_allowed = |new: &CSINodeDriver| {
             list.spec.drivers.iter().all(|old| old.name != new.name || can_replace(old, new, &drivers[&new.name]))
@@ -142,14 +152,52 @@ impl Csi {
         };
         Ok(list.spec.drivers.len() == drivers.len())
     }
+
+    /// Adds the labels of each driver to the node, which has `labels`. Returns the drivers whose labels conflict with existing ones or are
+    /// rejected by the API server, each with the reason.
+    async fn add_topology_labels(
+        &self,
+        mut labels: Map,
+        drivers: &BTreeMap<String, Arc<Driver>>,
+    ) -> Result<Vec<(String, String)>, String> {
+        let (nodes, mut rejected) = (Api::<Node>::all(self.client.clone()), Vec::new());
+        for (name, driver) in drivers {
+            let mut missing = topology(driver);
+            missing.retain(|key, value| labels.get(key) != Some(value));
+            if let Some((key, value)) = missing.iter().find(|(key, _)| labels.contains_key(*key)) {
+                let reason = format!("the driver reports {key}={value}, but the node has {key}={}", labels[key]);
+                rejected.push((name.clone(), reason));
+            } else if !missing.is_empty() {
+                let patch = Patch::Merge(json!({"metadata": {"labels": missing}}));
+                let rejection = async {
+                    match nodes.patch(&self.node_name, &PatchParams::default(), &patch).await {
+                        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 422) => Ok(Some(status.message)),
+                        outcome => outcome.map(|_| None),
+                    }
+                };
+                match request("label the node for a CSI driver", rejection).await? {
+                    Some(reason) => rejected.push((name.clone(), reason)),
+                    None => labels.extend(missing),
+                }
+            }
+        }
+        Ok(rejected)
+    }
 }
 
 fn check(info: &PluginInfo) -> Result<(), String> {
-    if !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
+    if info.name.len() > NAME_BYTES_MAX || !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
         return Err(format!("{:?} is not a valid name of a driver", info.name));
     }
     let is_supported = info.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
     if is_supported { Ok(()) } else { Err("the driver does not support CSI 1.x".to_owned()) }
+}
+
+fn check_node_id(id: &str) -> Result<(), String> {
+    if id.is_empty() || id.len() > NODE_ID_BYTES_MAX {
+        return Err(format!("NodeGetInfo: the node ID must have 1 to {NODE_ID_BYTES_MAX} bytes, not {}", id.len()));
+    }
+    Ok(())
 }
 
 fn topology(driver: &Driver) -> Map {
@@ -179,4 +227,65 @@ fn sockets(folder: &Path) -> Vec<Socket> {
         Some((found.mtime(), found.mtime_nsec(), entry.path()))
     });
     sockets.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::csi::messages::Topology;
+    use crate::testing::api::FakeApi;
+    use serde_json::Value;
+
+    fn in_zone(zone: &str) -> Arc<Driver> {
+        let mut driver = Driver::default();
+        driver.node.accessible_topology = Some(Topology { segments: [("zone".into(), zone.into())].into() });
+        Arc::new(driver)
+    }
+
+    #[tokio::test]
+    async fn a_driver_does_not_replace_a_label_of_the_node() {
+        let known = json!([entry("a", &in_zone("x"))]);
+        for (labels, listed_before, added_zones, listed_after) in [
+            (json!({}), json!([]), vec!["x"], vec!["a"]),
+            (json!({"zone": "y"}), json!([]), vec![], vec!["b"]),
+            (json!({"zone": "y"}), known, vec![], vec!["a", "b"]),
+        ] {
+            let api = FakeApi::new([
+                ("nodes", json!({"metadata": {"name": "n1", "labels": labels}})),
+                ("csinodes", json!({"metadata": {"name": "n1"}, "spec": {"drivers": listed_before}})),
+            ]);
+            let root = tempfile::tempdir().unwrap();
+            let csi = Csi::new(api.client(), root.path().to_owned(), "n1".into());
+            csi.drivers.send_replace([("a".into(), in_zone("x")), ("b".into(), in_zone("y"))].into());
+            assert_eq!(csi.announce().await, Ok(true));
+            let writes: Vec<Value> = api.writes().into_iter().map(|write| write.body).collect();
+            let zones: Vec<_> = writes.iter().filter_map(|body| body["metadata"]["labels"]["zone"].as_str()).collect();
+            let listed = writes.last().unwrap()["spec"]["drivers"].as_array().unwrap();
+            let listed: Vec<_> = listed.iter().filter_map(|entry| entry["name"].as_str()).collect();
+            assert_eq!((zones, listed), (added_zones, listed_after), "{labels}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_403_and_422_reject_the_labels_of_a_driver() {
+        for (code, rejected) in [(403, Some("a")), (422, Some("a")), (503, None)] {
+            let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([]));
+            api.respond_at("/nodes/n1", json!({"kind": "Status", "status": "Failure", "message": "no", "code": code}));
+            let csi = Csi::new(api.client(), root.path().to_owned(), "n1".into());
+            let drivers = [("a".into(), in_zone("x")), ("without-topology".into(), Arc::default())].into();
+            let outcome = csi.add_topology_labels(Map::new(), &drivers).await;
+            let names = outcome.ok().map(|drivers| drivers.into_iter().map(|(name, _)| name).collect::<String>());
+            assert_eq!(names.as_deref(), rejected, "{code}");
+        }
+    }
+
+    #[test]
+    fn the_lengths_of_driver_names_and_node_ids_are_validated() {
+        let is_valid_name = |bytes: usize| {
+            let name = format!("a.{}", "b".repeat(bytes - 2));
+            check(&PluginInfo { name, supported_versions: vec!["1.0.0".into()], ..PluginInfo::default() }).is_ok()
+        };
+        assert_eq!([63, 64].map(is_valid_name), [true, false]);
+        assert_eq!([0, 256, 257].map(|bytes| check_node_id(&"x".repeat(bytes)).is_ok()), [false, true, false]);
+    }
 }
