@@ -181,6 +181,19 @@ impl Client {
         self
     }
 
+    /// Sets the name that the certificate of the server must have, instead of its host.
+    pub(crate) fn with_server_name(mut self, name: Option<&str>) -> Self {
+        self.settings.server_name = name.map(str::to_owned);
+        self
+    }
+
+    /// The connector and the server name for a handshake. Fails if the settings are invalid.
+    pub(crate) fn tls(&self) -> Result<(TlsConnector, ServerName<'static>), Error> {
+        let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
+        let name = self.settings.server_name.as_ref().unwrap_or(&self.target.host).clone();
+        Ok((connector, ServerName::try_from(name).map_err(|error| Error::Config(error.to_string()))?))
+    }
+
     /// The value of the `Host` header.
     pub fn authority(&self) -> &str {
         &self.target.authority
@@ -309,8 +322,7 @@ impl Client {
         registry: Option<&Registry>,
         (host, port, node): &Address,
     ) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
-        let connector = self.connector.get_or_init(|| self.settings.connector()).clone().map_err(Error::Config)?;
-        let name = ServerName::try_from(self.target.host.clone()).map_err(|error| Error::Config(error.to_string()))?;
+        let (connector, name) = self.tls()?;
         let failed = |source| Error::Dial { address: format!("{host}:{port}"), source };
         let connect = async {
             let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;

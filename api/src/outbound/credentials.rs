@@ -24,9 +24,11 @@ impl Credentials {
         let certificate = file_or_data(user, "client-certificate", read)?;
         let identity =
             if certificate.is_empty() { None } else { Some((certificate, file_or_data(user, "client-key", read)?)) };
-        let token = match str_or_empty(user, &["token"]) {
-            "" => file_or_data(user, "tokenFile", read)?,
-            token => token.as_bytes().to_vec(),
+        // As in client-go, a readable file wins, because it can be renewed.
+        let token = match (file(user, "tokenFile", read), str_or_empty(user, &["token"])) {
+            (Ok(Some(token)), _) => token,
+            (Err(error), "") => return Err(error),
+            (_, inline) => inline.into(),
         };
         let [name, password] = ["username", "password"].map(|field| str_or_empty(user, &[field]));
         let text = if !token.is_empty() {
@@ -48,14 +50,22 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// The content of the file in `field`, or else the base64 in `FIELD-data`; empty if the entry has neither.
+/// The base64 in `FIELD-data`, or else the content of the file in `field`; empty if the entry has neither.
 pub(crate) fn file_or_data(entry: &Value, field: &str, read: &mut ReadFile<'_>) -> Result<Vec<u8>, String> {
-    match str_or_empty(entry, &[field]) {
-        "" => STANDARD
-            .decode(str_or_empty(entry, &[&format!("{field}-data")]))
-            .map_err(|error| format!("{field}-data: {error}")),
-        file => read(file),
+    match str_or_empty(entry, &[&format!("{field}-data")]) {
+        "" => Ok(file(entry, field, read)?.unwrap_or_default()),
+        data => STANDARD.decode(data).map_err(|error| format!("{field}-data: {error}")),
     }
+}
+
+/// Reads the file that `field` names. An empty one is an error: it would disable the credentials, or select the CAs of the machine.
+fn file(entry: &Value, field: &str, read: &mut ReadFile<'_>) -> Result<Option<Vec<u8>>, String> {
+    let name = str_or_empty(entry, &[field]);
+    if name.is_empty() {
+        return Ok(None);
+    }
+    let content = read(name)?;
+    if content.trim_ascii().is_empty() { Err(format!("{field}: {name} is empty")) } else { Ok(Some(content)) }
 }
 
 #[cfg(test)]
@@ -72,5 +82,16 @@ mod tests {
         assert_eq!(read(json!({"username": "a", "password": "b"})).unwrap().authorization.unwrap(), "Basic YTpi");
         assert!(read(json!({})).unwrap().authorization.is_none());
         assert_eq!(read(json!({"exec": {}})).unwrap_err(), "credentials by `exec` are not supported");
+    }
+
+    #[test]
+    fn conflicting_fields_have_the_precedence_of_client_go() {
+        let user = json!({"client-certificate": "file", "client-certificate-data": "Yw==", "client-key-data": "aw==",
+            "token": "inline", "tokenFile": "file"});
+        let credentials = Credentials::of_user(&user, &mut |file: &str| Ok(file.into())).unwrap();
+        assert_eq!(credentials.identity, Some((b"c".to_vec(), b"k".to_vec())));
+        assert_eq!(credentials.authorization.unwrap(), "Bearer file");
+        let without_file = Credentials::of_user(&user, &mut |_: &str| Err("not found".to_owned())).unwrap();
+        assert_eq!(without_file.authorization.unwrap(), "Bearer inline");
     }
 }

@@ -35,12 +35,14 @@ pub(super) struct Settings {
     is_insecure: bool,
     /// Certificate and key as PEM.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// Replaces the host in the handshake.
+    pub server_name: Option<String>,
 }
 
 impl Settings {
     pub(super) fn of(config: &Value) -> Self {
         let ca_bundle = str_or_empty(config, &["caBundle"]).to_owned();
-        Self { ca_bundle, is_insecure: config["insecureSkipTLSVerify"] == true, identity: None }
+        Self { ca_bundle, is_insecure: config["insecureSkipTLSVerify"] == true, identity: None, server_name: None }
     }
 
     pub(super) fn connector(&self) -> Result<TlsConnector, String> {
@@ -132,8 +134,12 @@ mod tests {
     #[test]
     fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
         let key = rcgen::KeyPair::generate().unwrap().serialize_pem().trim().replace('\n', " ");
-        let settings =
-            Settings { ca_bundle: String::new(), is_insecure: true, identity: Some((Vec::new(), key.into())) };
+        let settings = Settings {
+            ca_bundle: String::new(),
+            is_insecure: true,
+            identity: Some((Vec::new(), key.into())),
+            server_name: None,
+        };
         assert_eq!(settings.connector().err().unwrap(), "no private key in PEM format");
     }
 

@@ -46,17 +46,22 @@ impl Remote {
         }
         let mut read = |file: &str| files.read(&path.with_file_name(file));
         let authorities = file_or_data(cluster, "certificate-authority", &mut read)?;
-        let file = str_or_empty(cluster, &["certificate-authority"]);
-        if authorities.is_empty() && !file.is_empty() {
-            // An empty bundle would select the CAs of the machine.
-            return Err(format!("certificate-authority: {file} is empty"));
+        if !authorities.is_empty() && cluster["insecure-skip-tls-verify"] == true {
+            return Err("insecure-skip-tls-verify cannot be combined with a certificate authority".to_owned());
+        }
+        if !str_or_empty(cluster, &["proxy-url"]).is_empty() {
+            return Err("proxy-url is not supported".to_owned());
         }
         let client = Client::of(&json!({
             "url": cluster["server"],
             "caBundle": STANDARD.encode(authorities),
             "insecureSkipTLSVerify": cluster["insecure-skip-tls-verify"],
         }));
-        Ok(Self::of(client.with_credentials(&Credentials::of_user(user, &mut read)?)))
+        let client = client.with_server_name(cluster["tls-server-name"].as_str().filter(|name| !name.is_empty()));
+        let client = client.with_credentials(&Credentials::of_user(user, &mut read)?);
+        // Otherwise a reload would replace a working client by one whose calls all fail.
+        client.tls().map_err(|error| error.to_string())?;
+        Ok(Self::of(client))
     }
 
     fn of(client: Client) -> Self {
@@ -99,6 +104,47 @@ mod tests {
     use super::*;
     use crate::outbound::testing::Server;
     use futures::FutureExt;
+
+    /// The webhook of a kubeconfig that trusts `server`, with further fields of the cluster. The file `blank` has only a newline.
+    fn remote(server: &Server, fields: Value, user: Value) -> Result<Remote, String> {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, content) in [("ca", &*server.ca_pem), ("blank", "\n"), ("truncated", &server.ca_pem[..100])] {
+            std::fs::write(folder.path().join(name), content).unwrap();
+        }
+        let mut cluster = json!({"server": server.url("/"), "certificate-authority": "ca"});
+        cluster.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        let config = json!({"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "c", "user": "u"}}],
+            "clusters": [{"name": "c", "cluster": cluster}], "users": [{"name": "u", "user": user}]});
+        Remote::new(&config, &folder.path().join("config"), &mut Files::default())
+    }
+
+    #[tokio::test]
+    async fn unusable_settings_are_rejected_before_the_first_call() {
+        let server = Server::start(|_, _| json!({})).await;
+        let other_key = STANDARD.encode(rcgen::KeyPair::generate().unwrap().serialize_pem());
+        let cases = [
+            (json!({"certificate-authority": "blank"}), json!({})),
+            (json!({"certificate-authority": "truncated"}), json!({})),
+            (json!({"insecure-skip-tls-verify": true}), json!({})),
+            (json!({"proxy-url": "http://proxy"}), json!({})),
+            (json!({"tls-server-name": "a b"}), json!({})),
+            (json!({}), json!({"tokenFile": "blank"})),
+            (json!({}), json!({"client-certificate": "ca", "client-key": "truncated"})),
+            (json!({}), json!({"client-certificate": "ca", "client-key-data": other_key})),
+        ];
+        let accepted = cases.iter().filter(|(cluster, user)| remote(&server, cluster.clone(), user.clone()).is_ok());
+        assert_eq!(accepted.collect::<Vec<_>>(), Vec::<&(Value, Value)>::new());
+    }
+
+    #[tokio::test]
+    async fn the_certificate_must_have_the_tls_server_name() {
+        let server = Server::start(|_, _| json!({"status": {}})).await;
+        for (name, is_valid) in [("hook.default.svc", true), ("other.default.svc", false)] {
+            let remote = remote(&server, json!({"tls-server-name": name}), json!({})).unwrap();
+            let turn = Arc::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
+            assert_eq!(remote.review("{}", Duration::from_secs(600), turn).await.is_ok(), is_valid, "{name}");
+        }
+    }
 
     #[tokio::test]
     async fn a_cancelled_review_keeps_its_turn_until_the_webhook_has_responded() {
