@@ -9,6 +9,7 @@ use crate::mvcc::Mvcc;
 use crate::revision::Revision;
 use crate::values::Values;
 use bytes::Bytes;
+use std::collections::VecDeque;
 use store_types::etcdserverpb as pb;
 use store_types::etcdserverpb::range_request::{SortOrder, SortTarget};
 use store_types::{KeyRange, KeyValue};
@@ -38,7 +39,7 @@ pub struct RangePlan {
     count_only: bool,
     create: (i64, i64),
     modified: (i64, i64),
-    chosen: Vec<Chosen>,
+    chosen: VecDeque<Chosen>,
     count: i64,
 }
 
@@ -104,7 +105,7 @@ impl RangePlan {
             count_only: request.count_only,
             create,
             modified,
-            chosen: Vec::new(),
+            chosen: VecDeque::new(),
             count: 0,
         }
     }
@@ -126,7 +127,7 @@ impl RangePlan {
             let Some(mark) = history.at(self.at) else { continue };
             self.count += 1;
             if !self.count_only && self.chosen.len() < self.choose_max && self.passes(mark) {
-                self.chosen.push(Chosen {
+                self.chosen.push_back(Chosen {
                     mark: *mark,
                     key: if with_key { Bytes::copy_from_slice(key) } else { Bytes::new() },
                 });
@@ -149,8 +150,7 @@ impl RangePlan {
 
     /// Splits off the first rows as a separate read. Only for reads in key order after [`Self::keep_to_limit`].
     pub fn split_first(&mut self, rows: usize) -> Self {
-        let rest = self.chosen.split_off(rows.min(self.chosen.len()));
-        let first = std::mem::replace(&mut self.chosen, rest);
+        let first = self.chosen.drain(..rows.min(self.chosen.len())).collect();
         Self { chosen: first, keys: self.keys.clone(), next: None, ..*self }
     }
 
@@ -231,12 +231,13 @@ impl RangePlan {
             SortTarget::Mod => mark.revision.main,
             SortTarget::Key | SortTarget::Value => 0,
         };
+        let rows = self.chosen.make_contiguous();
         match (self.target, self.order) {
             (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => {}
-            (SortTarget::Key, SortOrder::Descend) => self.chosen.reverse(),
-            (_, SortOrder::None | SortOrder::Ascend) => self.chosen.sort_by_key(|chosen| field(&chosen.mark)),
+            (SortTarget::Key, SortOrder::Descend) => rows.reverse(),
+            (_, SortOrder::None | SortOrder::Ascend) => rows.sort_by_key(|chosen| field(&chosen.mark)),
             (_, SortOrder::Descend) => {
-                self.chosen.sort_by_key(|chosen| std::cmp::Reverse(field(&chosen.mark)));
+                rows.sort_by_key(|chosen| std::cmp::Reverse(field(&chosen.mark)));
             }
         }
     }
