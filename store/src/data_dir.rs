@@ -95,6 +95,9 @@ pub(crate) struct StorageStatus {
     pub(crate) purged_index: Option<u64>,
     /// Last entry that the state has applied.
     pub(crate) applied_index: Option<u64>,
+    /// True if the last applied entry has a higher term than the stored vote. A vote is stored before any entry of its term, so the
+    /// log has lost its end.
+    pub(crate) is_vote_behind_state: bool,
 }
 
 /// True if a member has started in this directory before.
@@ -227,7 +230,7 @@ impl IdentityFile {
         self.write(record)
     }
 
-    /// Binds the directory to its log at the first start. Later starts fail with another log, a lost state or lost ids.
+    /// Binds the directory to its log at the first start. Later starts fail with another or an older log, a lost state or lost ids.
     pub(crate) fn check(&self, found: StorageStatus) -> Result<(), StartError> {
         let known = self.record.lock().log_id;
         let lost = match known {
@@ -235,7 +238,7 @@ impl IdentityFile {
             // Directories made before log ids were noted.
             None => found.log_is_empty && found.applied_index.is_some(),
         };
-        if lost {
+        if lost || found.is_vote_behind_state {
             return Err(StartError::LogLost(self.directory.join("wal")));
         }
         if found.purged_index > found.applied_index {

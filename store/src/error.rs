@@ -29,10 +29,10 @@ pub enum StartError {
     /// Written by another version.
     #[error("data directory {} has format {found}, this program knows {known}", .path.display())]
     DataDirFormat { path: PathBuf, found: u32, known: u32 },
-    /// The log is not the one that the member began with.
+    /// The log is not the one that the member began with, or is an older copy of it.
     #[error(
-        "the log in {} was deleted or replaced; this member must not start without it, because it holds acknowledged \
-         writes and the vote of this member; put the directory back, or {REMEDY}",
+        "the log in {} was deleted or replaced, or has lost its end; this member must not start without it, because it \
+         holds acknowledged writes and the vote of this member; put the directory back, or {REMEDY}",
         .0.display()
     )]
     LogLost(PathBuf),

@@ -9,7 +9,7 @@ fn claim(config: &Config) -> Result<(DirectoryLock, IdentityFile), StartError> {
 }
 
 fn found(log_id: u64) -> StorageStatus {
-    StorageStatus { log_id, log_is_empty: true, purged_index: None, applied_index: None }
+    StorageStatus { log_id, log_is_empty: true, purged_index: None, applied_index: None, is_vote_behind_state: false }
 }
 
 #[test]

@@ -342,6 +342,27 @@ async fn a_member_whose_log_was_deleted_does_not_start() {
 }
 
 #[tokio::test]
+async fn a_member_whose_log_is_from_an_earlier_term_than_its_state_does_not_start() {
+    let (directory, older) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let wal = directory.path().join("wal");
+    // Each start begins a new term.
+    for start in 0..3 {
+        let member = start_single(directory.path()).await;
+        put_at(&member.client(), &format!("key{start}"), "value").await;
+        member.shut_down().await;
+        if start == 0 {
+            copy_files(&wal, older.path());
+        }
+    }
+    wipe(&wal);
+    copy_files(older.path(), &wal);
+    let rejected = store::start(single(directory.path()), &daemon::Supervisor::new()).await.err();
+    assert!(matches!(rejected, Some(StartError::LogLost(_))), "{rejected:?}");
+    let (_, saved) = save_stopped(directory.path(), Vec::new(), |_| Ok(std::io::sink())).await.unwrap();
+    assert!(!saved.manifest.is_complete, "the log may have had further writes");
+}
+
+#[tokio::test]
 async fn a_member_is_not_reset_while_its_log_is_missing() {
     let directory = tempfile::tempdir().unwrap();
     let member = start_single(directory.path()).await;

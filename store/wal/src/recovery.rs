@@ -419,7 +419,7 @@ fn repair(
             TornTail { segment: segment.path.clone(), offset: end.scanned.offset, bytes: end.scanned.torn_bytes };
         tracing::warn!(
             segment = %torn.segment.display(), offset = torn.offset, bytes = torn.bytes,
-            "dropped the last batch of the log: a crash interrupted its write before it was acknowledged"
+            "dropped the invalid end of the log; this is normal after a crash, and loses no acknowledged write unless the disk is damaged"
         );
         let zeroes = BlockBuffer::zeroed(BLOCK_BYTES);
         segment.file.write_durable(zeroes.bytes(), torn.offset).map_err(io_error("write", &segment.path))?;

@@ -28,6 +28,7 @@ use crate::raft::peers::Peers;
 use crate::raft::proposer::{Proposer, QUEUE_BYTES_MAX, QUEUE_COMMANDS_MAX};
 use crate::raft::read_index::{WAITING_READS_MAX, WaitingRead};
 use crate::raft::receiver::SnapshotReceiver;
+use crate::raft::records::LogIdRecord;
 use crate::raft::retention::Retention;
 use crate::raft::returning::ReturningClients;
 use crate::raft::settings;
@@ -58,11 +59,13 @@ impl PreparedReplica {
         let transport: Arc<dyn Transport> =
             Arc::new(MeteredTransport { inner: transport, metrics: metrics.clone(), own_id: identity.member_id });
         let (log, state) = open(config, &metrics).await?;
+        let voted_term = log.vote().map_or(0, |vote| vote.leader_id().term);
         identity_file.check(StorageStatus {
             log_id: log.id(),
             log_is_empty: log.is_empty(),
             purged_index: log.purged().map(|id| id.index),
             applied_index: state.applied().map(|id| id.index),
+            is_vote_behind_state: state.applied().is_some_and(|id| LogIdRecord::from(id).term > voted_term),
         })?;
         TooOld::check(state.cluster_version(), config.supported_version)?;
         let is_new = log.is_empty() && state.applied().is_none();

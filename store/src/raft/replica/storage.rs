@@ -23,7 +23,7 @@ pub(in crate::raft) async fn open(config: &Config, metrics: &Metrics) -> Result<
         let (log, recovered) =
             store_wal::Log::open_with(options, environment).map_err(|error| StartError::Log(describe(&error)))?;
         if let Some(torn) = &recovered.statistics.torn_tail {
-            tracing::info!(?torn, "the last write before the crash was never acknowledged and is gone");
+            tracing::info!(?torn, "opened the log without its invalid end");
         }
         let log = LogStore::new(log, &recovered, supported_version);
         let log = log.map_err(|error| StartError::Log(describe(&error)))?;
