@@ -4,6 +4,7 @@ use super::ast::HEIGHT_MAX;
 use super::{EvalError, Outcome, failed};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 /// Limit for all rules of a custom resource, or all expressions of a binding of a policy.
 pub const REQUEST_COST_MAX: u64 = 10_000_000;
@@ -26,17 +27,33 @@ pub struct Budget {
     /// Sum of the heights of the running evaluations. One begins within another to compute a variable.
     height: AtomicUsize,
     is_strict: bool,
+    time_max: Option<Duration>,
+    /// Duration of the evaluations so far; measured only with `time_max`.
+    spent_nanos: AtomicU64,
 }
 
 impl Budget {
     pub fn new(cost_max: u64) -> Self {
         let limit = cost_max.saturating_mul(UNIT_BYTES);
-        Self { limit, spent: AtomicU64::new(0), height: AtomicUsize::new(0), is_strict: false }
+        Self {
+            limit,
+            spent: AtomicU64::new(0),
+            height: AtomicUsize::new(0),
+            is_strict: false,
+            time_max: None,
+            spent_nanos: AtomicU64::new(0),
+        }
     }
 
     /// A budget for expressions that any user can write. It charges the worst cases of regular expressions, parsers and comparisons in full.
     pub fn strict(cost_max: u64) -> Self {
         Self { is_strict: true, ..Self::new(cost_max) }
+    }
+
+    /// Also exhausts the budget when the evaluations have taken this time together, in case an operation is slower than its cost
+    /// suggests. A running evaluation is not interrupted.
+    pub fn with_time_max(self, time_max: Duration) -> Self {
+        Self { time_max: Some(time_max), ..self }
     }
 
     /// True if an evaluation has failed with [`EvalError::Budget`].
@@ -53,8 +70,15 @@ impl Budget {
         let limit = self.limit.saturating_sub(self.spent.load(Relaxed)).min(CALL_COST_MAX * UNIT_BYTES);
         let meter = Meter { limit, spent: Cell::new(0), is_strict: self.is_strict };
         self.height.store(outer + height, Relaxed);
+        let timer = self.time_max.filter(|_| outer == 0).map(|time_max| (Instant::now(), time_max));
         let result = work(&meter);
         self.height.store(outer, Relaxed);
+        if let Some((started, time_max)) = timer {
+            let nanos = u64::try_from(started.elapsed().as_nanos()).unwrap_or_default();
+            if Duration::from_nanos(self.spent_nanos.fetch_add(nanos, Relaxed) + nanos) >= time_max {
+                self.spent.fetch_max(self.limit.saturating_add(1), Relaxed);
+            }
+        }
         let spent = meter.spent.get().min(limit + 1);
         if self.spent.fetch_add(spent, Relaxed) + spent > self.limit { Err(EvalError::Budget) } else { result }
     }

@@ -213,6 +213,27 @@ fn a_strict_budget_charges_a_unit_per_byte_of_a_url() {
 }
 
 #[test]
+fn converting_a_double_to_text_is_charged_even_if_its_clause_fails() {
+    for conversion in ["string(NUMBER) != ''", "'%s'.format([[dyn(NUMBER), dyn(optional.none())]]) == ''"] {
+        let is_affordable = |number: &str| {
+            let expression = format!("lists.range(100).all(i, {}) || true", conversion.replace("NUMBER", number));
+            Program::compile(&expression, &[]).unwrap().eval(&[], &Budget::strict(9000)).is_ok()
+        };
+        assert_eq!(["1", "1e300"].map(is_affordable), [true, false], "{conversion}");
+    }
+}
+
+#[test]
+fn a_budget_with_a_time_limit_is_exhausted_when_that_is_reached() {
+    let program = Program::compile("1 + 1", &[]).unwrap();
+    for (time_max, is_exhausted) in [(std::time::Duration::MAX, false), (std::time::Duration::ZERO, true)] {
+        let budget = Budget::strict(1000).with_time_max(time_max);
+        assert_eq!(matches!(program.eval(&[], &budget), Err(EvalError::Budget)), is_exhausted);
+        assert_eq!(budget.is_exhausted(), is_exhausted);
+    }
+}
+
+#[test]
 fn a_strict_budget_charges_a_unit_per_byte_unless_a_string_is_only_copied_or_compared() {
     let is_affordable = |expression, budget: Budget| {
         let program = Program::compile(expression, &[("text", Type::String)]).unwrap();

@@ -5,6 +5,11 @@ use crate::cel::compare::float;
 use crate::cel::cost::Meter;
 use crate::cel::{EvalError, Outcome, Val, failed, no_overload};
 
+/// The work of converting a double to text. The shortest digits of some need arithmetic with long numbers.
+const DOUBLE_TEXT_STEPS: usize = 100;
+/// The same for a duration, a timestamp or an address.
+const OTHER_TEXT_STEPS: usize = 10;
+
 pub(super) const TABLE: Table = &[
     ("type(T) type", |a| Ok(Val::Type(a.values[0].type_name()))),
     ("dyn(T) dyn; bool(bool) bool; bytes(bytes) bytes; string(string) string", |a| Ok(a.values[0].clone())),
@@ -54,6 +59,11 @@ fn string<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
 /// The text of a scalar.
 pub(super) fn text(value: &Val<'_>, meter: &Meter) -> Outcome<String> {
     meter.bytes(crate::cel::compare::content(value).map_or(0, <[u8]>::len))?;
+    match value {
+        Val::Double(_) => meter.slow_steps(DOUBLE_TEXT_STEPS)?,
+        Val::Duration(_) | Val::Timestamp(_) | Val::Opaque(_) => meter.slow_steps(OTHER_TEXT_STEPS)?,
+        _ => {}
+    }
     Ok(match value {
         Val::Null => "null".to_owned(),
         Val::Bool(_) | Val::Int(_) | Val::Uint(_) | Val::Str(_) | Val::String(_) => value.shown_key(),

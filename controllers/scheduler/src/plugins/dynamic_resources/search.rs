@@ -1,4 +1,4 @@
-//! Assigns the devices of one node to the requests of a pod, by backtracking. Pure.
+//! Assigns the devices of one node to the requests of a pod, by backtracking. Pure, except for a time limit.
 
 use super::State;
 use super::inventory::{CounterId, Inventory, Offer};
@@ -17,6 +17,7 @@ use kube::ResourceExt;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// Limit of the API for the devices of a claim.
 const CLAIM_DEVICES_MAX: usize = 32;
@@ -25,6 +26,8 @@ const POD_DEVICES_MAX: usize = 256;
 /// Comparisons of devices for one node, and for all nodes of a cycle. The search can take exponential time, while other pods wait.
 const NODE_STEPS_MAX: usize = 500_000;
 const CYCLE_STEPS_MAX: usize = 5_000_000;
+/// Time for the selectors of a cycle. Their cost limit normally ends them after 0.2 s.
+const SELECTOR_TIME_MAX: Duration = Duration::from_secs(3);
 const TIMED_OUT: &str = "timed out trying to allocate devices";
 
 /// The work that the searches of one cycle have done.
@@ -36,7 +39,7 @@ pub(super) struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { cel: Budget::strict(REQUEST_COST_MAX), steps: AtomicUsize::new(0) }
+        Self { cel: Budget::strict(REQUEST_COST_MAX).with_time_max(SELECTOR_TIME_MAX), steps: AtomicUsize::new(0) }
     }
 }
 
