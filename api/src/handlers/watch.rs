@@ -54,6 +54,7 @@ impl Call<'_> {
             start,
             bookmarks: query.flag("allowWatchBookmarks").unwrap_or(false),
             send_initial_events: Some(query.flag("sendInitialEvents").unwrap_or(!has_revision)),
+            is_send_initial_events_default: query.flag("sendInitialEvents").is_none(),
             timeout: Some(timeout),
             // Nodes share their queues, because thousands of them can reconnect at once.
             owner: self.cx.user.node_name().is_none().then(|| self.cx.user.owner().to_owned()),

@@ -110,6 +110,8 @@ pub struct WatchOptions {
     /// `sendInitialEvents`. With `true`, the watch begins with the state (at least as new as `start`), followed by a
     /// bookmark with the `k8s.io/initial-events-end` annotation; with `false`, it has no initial state.
     pub send_initial_events: Option<bool>,
+    /// True if `send_initial_events` is only the default of the API. The client then does not wait for the bookmark.
+    pub is_send_initial_events_default: bool,
     /// Ends the watch after this time.
     pub timeout: Option<Duration>,
     /// Watches with the same owner wait in one queue for long scans. The default is the namespace, or else the resource.
@@ -117,6 +119,13 @@ pub struct WatchOptions {
     /// Ends the watch with 410 if it is behind the cache's window and the store is remote. etcd builds a response of up to 1,000
     /// revisions of any size for each watch of its history, and keeps it until it is read.
     pub forbids_remote_history: bool,
+}
+
+impl WatchOptions {
+    /// True if a bookmark follows the initial events.
+    pub(crate) fn ends_with_bookmark(&self) -> bool {
+        self.bookmarks && self.send_initial_events == Some(true)
+    }
 }
 
 /// Conditions for a write.

@@ -58,6 +58,8 @@ pub struct Watch {
     timer: Option<Timer>,
     /// A bookmark is to be sent as soon as the watch has caught up.
     bookmark_due: bool,
+    /// True if the client has asked for the bookmark after the initial events, and so notices if they are incomplete.
+    expects_end_bookmark: bool,
     /// See [`Self::unshared_bytes`].
     unshared_bytes: usize,
     /// Work since the last yield; see [`TURN_CONDITIONS_MAX`].
@@ -137,6 +139,7 @@ impl Watch {
             withheld: Vec::new(),
             timer: Timer::new(options.bookmarks, options.timeout),
             bookmark_due: false,
+            expects_end_bookmark: options.ends_with_bookmark() && !options.is_send_initial_events_default,
             unshared_bytes,
             turn_conditions: 0,
             is_idle: false,
@@ -217,7 +220,8 @@ impl Watch {
             Due::Bookmark => self.bookmark_is_due(),
             Due::End => {
                 match &self.state {
-                    State::Initial(initial) if initial.resume_would_miss_objects() => {
+                    // The client would resume from the revision of its last event, and miss the remaining objects that are older.
+                    State::Initial(initial) if initial.has_delivered() && !self.expects_end_bookmark => {
                         self.expire_initial_events(initial.revision(), items);
                     }
                     _ => self.end_with_bookmark(context, items),
@@ -458,7 +462,7 @@ impl Source {
             return self.begin_uncached(options, with_state).await;
         };
         cache.wait_ready().await?;
-        let ends_with_bookmark = options.bookmarks && options.send_initial_events == Some(true);
+        let ends_with_bookmark = options.ends_with_bookmark();
         let at_least = match options.start {
             // Without reliable progress marks a fresh state cannot be awaited. As in kube-apiserver, a streaming list fails, so that
             // its client sends a LIST. Other watches begin with the cached state.
@@ -511,7 +515,7 @@ impl Source {
                 Err(StorageError::TooLargeResourceVersion { requested, current })
             }
             _ => {
-                let ends_with_bookmark = options.bookmarks && options.send_initial_events == Some(true);
+                let ends_with_bookmark = options.ends_with_bookmark();
                 Ok((State::Initial(Box::new(Initial::of_list(objects, current, ends_with_bookmark))), 0))
             }
         }

@@ -144,6 +144,28 @@ async fn a_watch_without_a_revision_gets_a_bookmark_after_the_existing_objects()
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_timeout_between_initial_events_is_an_error_unless_the_client_has_asked_for_them() {
+    let server = Server::start().await;
+    for number in 0..20 {
+        let large = json!({"metadata": {"name": format!("m{number}")}, "data": {"k": "x".repeat(30_000)}});
+        server.post(MAPS, &large).await.expect(201);
+    }
+    for (query, last_type) in [
+        ("", "ERROR"),
+        ("&allowWatchBookmarks=true", "ERROR"),
+        ("&allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan", "ADDED"),
+    ] {
+        let mut events = Events::open(&server, &format!("{MAPS}?watch=1&timeoutSeconds=5{query}"), "*/*").await;
+        let mut last = events.next().await.expect("an event");
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        while let Some(event) = events.next().await {
+            last = event;
+        }
+        assert_eq!(last["type"], last_type, "{query}");
+    }
+}
+
 // proves: AM-21
 #[tokio::test(start_paused = true)]
 async fn a_watch_ends_when_its_time_is_up() {

@@ -80,10 +80,8 @@ impl Initial {
         self.ends_with_bookmark
     }
 
-    /// True if the client would not notice that the watch ends now. It would resume from the revision of its last event, and miss the
-    /// remaining objects that are older.
-    pub(crate) fn resume_would_miss_objects(&self) -> bool {
-        self.has_delivered && !self.ends_with_bookmark
+    pub(crate) fn has_delivered(&self) -> bool {
+        self.has_delivered
     }
 
     pub(crate) fn subscription(&self) -> Option<&Subscription> {
