@@ -221,6 +221,8 @@ fn converting_a_double_to_text_is_charged_even_if_its_clause_fails() {
         };
         assert_eq!(["1", "1e300"].map(is_affordable), [true, false], "{conversion}");
     }
+    let scientific = Program::compile("lists.range(100).all(i, '%e'.format([1e300]) != '')", &[]).unwrap();
+    assert!(scientific.eval(&[], &Budget::strict(9000)).is_err());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `format`, which inserts values into a string.
 
-use super::convert::{text, with_go_exponent};
+use super::convert::{DOUBLE_TEXT_STEPS, text, with_go_exponent};
 use super::{Args, Table};
 use crate::cel::collections::Key;
 use crate::cel::compare::{content, float};
@@ -30,6 +30,7 @@ fn format<'a>(a: &Args<'_, 'a>) -> Outcome<Val<'a>> {
         let formatted = clause_text(verb, precision.into(), value, a.meter)?;
         // The exact digits of a double need arithmetic with long numbers.
         if matches!(verb, 'e' | 'f') {
+            a.meter.slow_steps(DOUBLE_TEXT_STEPS)?;
             a.meter.units(formatted.len())?;
         } else {
             a.meter.bytes(formatted.len())?;
