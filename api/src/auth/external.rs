@@ -119,15 +119,15 @@ impl External {
     }
 }
 
-/// The files that a configuration was read from, with their contents.
+/// The files that a configuration was read from, with their contents; `None` if a file could not be read.
 #[derive(Clone, Default)]
-struct Files(Vec<(PathBuf, Vec<u8>)>);
+struct Files(Vec<(PathBuf, Option<Vec<u8>>)>);
 
 impl Files {
     fn read(&mut self, path: &Path) -> Result<Vec<u8>, String> {
-        let bytes = std::fs::read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
-        self.0.push((path.to_owned(), bytes.clone()));
-        Ok(bytes)
+        let bytes = std::fs::read(path).map_err(|error| format!("failed to read {}: {error}", path.display()));
+        self.0.push((path.to_owned(), bytes.clone().ok()));
+        bytes
     }
 
     fn yaml(&mut self, path: &Path) -> Result<Value, String> {
@@ -154,7 +154,7 @@ impl Files {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             for (path, bytes) in &self.0 {
-                if tokio::fs::read(path).await.ok().as_ref() != Some(bytes) {
+                if tokio::fs::read(path).await.ok() != *bytes {
                     return;
                 }
             }

@@ -24,7 +24,7 @@ impl Credentials {
         let certificate = file_or_data(user, "client-certificate", read)?;
         let identity =
             if certificate.is_empty() { None } else { Some((certificate, file_or_data(user, "client-key", read)?)) };
-        // As in client-go, a readable file wins, because it can be renewed.
+        // As in client-go, a readable file wins.
         let token = match (file(user, "tokenFile", read), str_or_empty(user, &["token"])) {
             (Ok(Some(token)), _) => token,
             (Err(error), "") => return Err(error),

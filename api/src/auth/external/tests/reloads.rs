@@ -82,3 +82,14 @@ async fn a_request_does_not_wait_for_keys_from_a_replaced_source() {
     assert_eq!(waiting.now_or_never(), Some(false));
     assert_eq!(setup.accepts().now_or_never(), Some(true));
 }
+
+/// A kubeconfig can be used without its `tokenFile`.
+#[tokio::test(start_paused = true)]
+async fn a_missing_file_counts_as_changed_when_it_appears() {
+    let (folder, mut files) = (TempDir::new().unwrap(), Files::default());
+    let path = folder.path().join("token");
+    files.read(&path).unwrap_err();
+    assert!(tokio::time::timeout(3 * RELOAD_INTERVAL, files.changed()).await.is_err());
+    std::fs::write(&path, "new").unwrap();
+    assert!(tokio::time::timeout(3 * RELOAD_INTERVAL, files.changed()).await.is_ok());
+}
