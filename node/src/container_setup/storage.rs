@@ -118,7 +118,7 @@ impl ContainerSetup {
         if is_current && is_complete {
             return Ok(());
         }
-        let pod = &with_mounted_volumes(pod);
+        let pod = &with_mounted_volumes(pod, self.options().allocatable().memory_bytes);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let (mut bound, mut remote) = (BTreeMap::new(), BTreeMap::new());
         let mut errors = Vec::new();
@@ -306,9 +306,12 @@ fn check_usable(root: &Path, pod: &Pod, name: &str, found: &Found) -> Result<(),
 
 /// Returns the pod without the volumes that no container mounts. The kubelet ignores those, even if their sources are
 /// missing. Volumes in memory get the memory limit of the pod: the kernel counts their files for the container that wrote them,
-/// but no longer after its end, so a pod that restarts could fill the memory of the node.
-fn with_mounted_volumes(pod: &Pod) -> Pod {
-    let memory_limit = Size::of_pod(pod).memory_limit.map(u64::cast_signed);
+/// but no longer after its end, so a pod that restarts could fill the memory of the node. As under the kubelet, they get at most
+/// the node's allocatable memory.
+fn with_mounted_volumes(pod: &Pod, allocatable_bytes: u64) -> Pod {
+    // The size 0 would mean no limit.
+    let limits = [Size::of_pod(pod).memory_limit, Some(allocatable_bytes).filter(|bytes| *bytes > 0)];
+    let memory_limit = limits.into_iter().flatten().min().map(u64::cast_signed);
     let lists = containers(pod).map(|one| (&one.volume_mounts, &one.volume_devices));
     let mut mounted = BTreeSet::new();
     for (mounts, devices) in lists.chain(ephemeral::all(pod).map(|one| (&one.volume_mounts, &one.volume_devices))) {

@@ -35,14 +35,16 @@ fn a_volume_in_memory_is_no_larger_than_the_memory_limit_of_the_pod() {
             limits.map(|limits| json!({"name": "c", "volumeMounts": mount, "resources": {"limits": limits}}));
         let volume = json!({"name": "e", "emptyDir": {"medium": "Memory", "sizeLimit": own}});
         let pod = json!({"spec": {"containers": [one, other], "volumes": [volume]}});
-        let pod = with_mounted_volumes(&serde_json::from_value(pod).unwrap());
+        let pod = with_mounted_volumes(&serde_json::from_value(pod).unwrap(), 4096);
         pod.spec.unwrap().volumes.unwrap().remove(0).empty_dir.unwrap().size_limit.map(|limit| limit.0)
     };
     let limits = || [json!({"memory": "1Ki"}), json!({"memory": "2Ki"})];
     assert_eq!(size(limits(), Value::Null).as_deref(), Some("3072"));
     assert_eq!(size(limits(), json!("1Gi")).as_deref(), Some("3072"));
     assert_eq!(size(limits(), json!("1k")).as_deref(), Some("1k"));
-    assert_eq!(size([json!({"memory": "1Ki"}), json!({})], Value::Null), None);
+    for own in [Value::Null, json!("1Pi")] {
+        assert_eq!(size([json!({"memory": "1Ki"}), json!({})], own).as_deref(), Some("4096"));
+    }
 }
 
 #[tokio::test]
