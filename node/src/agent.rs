@@ -460,7 +460,10 @@ impl Pods {
         let node = self.node_for_admission(pod);
         let allocatable = self.shared.options.allocatable();
         let of_state = self.shared.state.borrow().rejection(pod);
-        of_state.or_else(|| admission::rejection(pod, others, &allocatable, node.as_deref()))
+        // Simulated nodes accept every profile.
+        let has_app_armor = self.shared.options.real.as_ref().is_none_or(|real| real.has_app_armor);
+        let rejection = of_state.or_else(|| admission::rejection(pod, others, &allocatable, node.as_deref()));
+        rejection.or_else(|| admission::app_armor::rejection(pod, has_app_armor))
     }
 
     fn changed(&self, change: Result<Change, broadcast::error::RecvError>) {

@@ -142,6 +142,8 @@ pub struct Real {
     pub enforcement: watch::Sender<Enforcement>,
     /// True to mount memory file systems for secrets and tokens, and read-only sources for read-only mounts. False only in tests.
     pub may_mount: bool,
+    /// True if AppArmor is enabled in the kernel.
+    pub has_app_armor: bool,
 }
 
 impl Real {

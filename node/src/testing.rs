@@ -26,6 +26,7 @@ pub(crate) fn options(root: &Path) -> (Options, Real) {
         sandboxes: tokio::sync::watch::Sender::default(),
         enforcement: tokio::sync::watch::Sender::default(),
         may_mount: false,
+        has_app_armor: false,
     };
     let options = Options {
         node_name: "n1".to_owned(),

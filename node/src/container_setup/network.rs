@@ -197,6 +197,7 @@ mod tests {
             sandboxes: tokio::sync::watch::Sender::default(),
             enforcement: tokio::sync::watch::Sender::default(),
             may_mount: false,
+            has_app_armor: false,
         }
     }
 

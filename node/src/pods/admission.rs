@@ -3,6 +3,7 @@
 //! The scheduler has normally made the same checks. It has not if the pod was created with a node name, and two
 //! schedulers do not know each other's decisions.
 
+pub(crate) mod app_armor;
 mod placement;
 pub(crate) mod sysctls;
 

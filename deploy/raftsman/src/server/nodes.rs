@@ -191,6 +191,8 @@ pub(crate) fn options(config: &Config, server: ServerOptions, network: NodeNetwo
             sandboxes: network.sandboxes,
             enforcement: network.enforcement,
             may_mount: true,
+            has_app_armor: std::fs::read("/sys/module/apparmor/parameters/enabled")
+                .is_ok_and(|value| value.starts_with(b"Y")),
         }),
     })
 }

@@ -97,3 +97,16 @@ async fn a_pod_gets_healthy_devices_that_the_watched_node_does_not_show_yet() {
         assert_eq!(pods.rejection("p", &requesting).is_some(), is_rejected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_app_armor_rejects_a_pod_with_a_profile() {
+    let (folder, mut pod) = (tempfile::tempdir().unwrap(), pod("p"));
+    pod["spec"]["enableServiceLinks"] = json!(false);
+    pod["spec"]["securityContext"] = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
+    let (api, supervisor) = (FakeApi::new([("nodes", node()), ("pods", pod)]), Supervisor::new());
+    let runtime = Arc::new(FaultyRuntime::new());
+    start(api.client(), options(folder.path()).0, runtime, Duration::ZERO, &supervisor).await.unwrap();
+    let is_decided = |status: &&Value| status["phase"] == "Running" || status["phase"] == "Failed";
+    let status = api.until(|write| write.body.get("status").filter(is_decided).cloned()).await;
+    assert_eq!(status["reason"], "AppArmor");
+}
