@@ -15,7 +15,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use store::backup::Backups;
+use store::backup::{Archive, Backups};
 use tokio::task::JoinError;
 
 /// Shortest delay between a server's start and its first backup, so that it becomes ready first.
@@ -35,6 +35,7 @@ pub(crate) const ID_FILE: &str = "backup-id";
 const UNCONFIRMED: &str = "unconfirmed";
 const MISSING_KEYS: &str = "missing-keys";
 const CORRUPT: &str = "corrupt";
+const FAILURES: [&str; 3] = [UNCONFIRMED, MISSING_KEYS, CORRUPT];
 /// Times in names of files; they sort like the times.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
@@ -170,6 +171,8 @@ impl Files {
             Ok(target.paced(BYTES_PER_SECOND_MAX))
         };
         let (target, saved) = backups.save(attached, open).await?;
+        let cluster_id = saved.manifest.cluster_id.clone();
+        self.blocking(move |files| files.set_aside_other_clusters(&cluster_id)).await??;
         if let Err(error) = has_keys {
             self.blocking(move |files| target.commit_as(files.failed(MISSING_KEYS))).await??;
             bail!("{}: {error}", self.failed(MISSING_KEYS).display());
@@ -183,7 +186,7 @@ impl Files {
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
         // The clock may have been set back meanwhile.
         self.blocking(move |files| files.keep_newest(count, time.max(Timestamp::now()))).await??;
-        for label in [UNCONFIRMED, MISSING_KEYS, CORRUPT] {
+        for label in FAILURES {
             self.blocking(move |files| files.remove_failed(label)).await??;
         }
         Ok(time)
@@ -191,6 +194,20 @@ impl Files {
 
     fn failed(&self, label: &str) -> PathBuf {
         self.dir.join(format!("{}-{label}{}", self.server, self.suffix))
+    }
+
+    /// Renames the failed backups from before a restore or reset, so that no later backup replaces or removes them. They can have
+    /// writes that this cluster lacks.
+    fn set_aside_other_clusters(&self, cluster_id: &str) -> Result<()> {
+        for label in FAILURES {
+            let path = self.failed(label);
+            let Ok(archive) = Archive::open(&path) else { continue };
+            let Some(other) = archive.manifest().filter(|manifest| manifest.cluster_id != cluster_id) else { continue };
+            let kept = self.failed(&format!("{label}-{}", other.created_unix_seconds));
+            fs::rename(&path, &kept).with_context(|| format!("cannot rename {}", path.display()))?;
+            tracing::warn!(path = %kept.display(), "kept a backup from before the last restore or reset; delete it if it is not needed");
+        }
+        Ok(())
     }
 
     fn remove_failed(&self, label: &str) -> Result<()> {
@@ -396,6 +413,24 @@ mod tests {
         assert!(error.to_string().contains("a-corrupt.backup"), "{error:#}");
         assert_eq!(fs::read(files.failed(UNCONFIRMED)).unwrap(), b"older");
         member.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_success_removes_only_the_failed_backups_of_the_same_cluster() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
+        let (files, source) = (files_in(&settings.dir, "a"), Source::new(folder.path()));
+        let start =
+            async |name| store::start(store::Config::single(folder.path().join(name)), &supervisor).await.unwrap();
+        let (old, new) = (start("old").await, start("new").await);
+        for (next, files_left) in [(&old, 1), (&new, 2)] {
+            let time = files.add(&settings, &source, &old.backups()).await.unwrap();
+            fs::rename(settings.dir.join(files.name(time)), files.failed(MISSING_KEYS)).unwrap();
+            files.add(&settings, &source, &next.backups()).await.unwrap();
+            assert_eq!(fs::read_dir(&settings.dir).unwrap().count(), files_left);
+        }
+        old.shut_down().await;
+        new.shut_down().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
