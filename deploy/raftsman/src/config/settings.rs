@@ -376,6 +376,7 @@ impl Settings {
         let mut kept = Self { join: None, token: None, ..self.clone() };
         let paths = [
             &mut kept.data_dir,
+            &mut kept.backup_dir,
             &mut kept.encryption_provider_config,
             &mut kept.authentication_config,
             &mut kept.oidc_ca_file,

@@ -180,4 +180,10 @@ mod tests {
         let text = toml::from_str::<config::Settings>("data-dir = 'd'").unwrap().to_toml().unwrap();
         assert!(text.contains("data-dir = \"/"), "{text}");
     }
+
+    #[test]
+    fn a_relative_backup_directory_is_saved_as_an_absolute_one() {
+        let text = toml::from_str::<config::Settings>("backup-dir = 'b'").unwrap().to_toml().unwrap();
+        assert!(text.contains("backup-dir = \"/"), "{text}");
+    }
 }
