@@ -119,6 +119,7 @@ fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin:
     if is_server {
         println!("servers that were not restored must stay stopped: they would run a second cluster with the same CA");
         println!("start it with: raftsman server --config {dir}/{SETTINGS_FILE}");
+        println!("or with systemd: copy that file to {}, then start the service", crate::data_dir::SERVICE_FILE);
     }
 }
 
