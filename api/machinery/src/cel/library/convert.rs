@@ -5,7 +5,7 @@ use crate::cel::compare::float;
 use crate::cel::cost::Meter;
 use crate::cel::{EvalError, Outcome, Val, failed, no_overload};
 
-/// The work of converting a double to text. The shortest digits of some need arithmetic with long numbers.
+/// The work of converting a double to text. Some values need slow arithmetic with big integers.
 pub(super) const DOUBLE_TEXT_STEPS: usize = 100;
 /// The same for a duration, a timestamp or an address.
 const OTHER_TEXT_STEPS: usize = 10;

@@ -182,7 +182,7 @@ fn parsing_cost(pattern: &str) -> usize {
 }
 
 /// The cost of looking up the other cases of the code points in ranges, of nested groups, and of compiling each copy in repetitions.
-/// The memory limit does not bound the last, because equal alternatives share their states.
+/// The memory limit does not bound the cost of copies, because equal alternatives share their states.
 fn expansion_cost(pattern: &str) -> usize {
     let Ok(translation) = translate(pattern) else { return 0 };
     let Translation { shape, folded_characters, wide_members, .. } = &translation;
@@ -208,6 +208,7 @@ fn unions_cost(pattern: &str) -> usize {
     unions(pattern).saturating_mul(ranges) / UNION_RANGES_PER_UNIT
 }
 
+/// The maximum number of times that two classes are joined at one level of groups.
 fn unions(pattern: &str) -> usize {
     let classes = ascii_classes(pattern) + count(pattern, &[r"\p", r"\P"]);
     // If case is ignored, the characters between two classes are a further class.
