@@ -18,6 +18,8 @@ const CALL_COST_MAX: u64 = 1_000_000;
 const UNIT_BYTES: u64 = 10;
 /// Steps of a search with a regular expression that take about as long as other work with the cost of a byte.
 const STRICT_STEPS_PER_BYTE: usize = 2;
+/// Fewest evaluations that can reach a time limit. One alone may only have been slow because the machine was paused.
+const SLOW_EVALUATIONS_MIN: u32 = 3;
 
 /// The cost that some evaluations of one task may have together. Further evaluations fail.
 #[derive(Debug)]
@@ -74,7 +76,8 @@ impl Budget {
         let result = work(&meter);
         self.height.store(outer, Relaxed);
         if let Some((started, time_max)) = timer {
-            let nanos = u64::try_from(started.elapsed().as_nanos()).unwrap_or_default();
+            let counted = started.elapsed().min(time_max / SLOW_EVALUATIONS_MIN);
+            let nanos = u64::try_from(counted.as_nanos()).unwrap_or_default();
             if Duration::from_nanos(self.spent_nanos.fetch_add(nanos, Relaxed) + nanos) >= time_max {
                 self.spent.fetch_max(self.limit.saturating_add(1), Relaxed);
             }

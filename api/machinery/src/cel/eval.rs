@@ -98,6 +98,8 @@ impl<'a> Machine<'_, 'a> {
             Node::Loop(each) => self.eval(&each.range).and_then(|range| self.each(each, range)),
         }?;
         value.check_parsed(self.meter)?;
+        // Unlike lists and maps, optionals do not store their depth.
+        self.meter.slow_steps(value.inner_optionals())?;
         if value.depth() > VALUE_DEPTH_MAX { Err(failed("max recursion depth exceeded")) } else { Ok(value) }
     }
 

@@ -236,6 +236,27 @@ fn a_budget_with_a_time_limit_is_exhausted_when_that_is_reached() {
 }
 
 #[test]
+fn one_or_two_slow_evaluations_do_not_reach_the_time_limit() {
+    let budget = Budget::strict(1000).with_time_max(std::time::Duration::from_nanos(3));
+    let slow = |_: &_| {
+        let started = std::time::Instant::now();
+        while started.elapsed().as_nanos() < 3 {}
+        Ok(())
+    };
+    assert_eq!([(); 3].map(|()| budget.run(1, slow).is_ok()), [true, true, false]);
+}
+
+#[test]
+fn each_use_of_nested_optionals_is_charged_for_their_depth() {
+    let is_affordable = |depth: usize| {
+        let nested = format!("{}1{}", "optional.of(".repeat(depth), ")".repeat(depth));
+        let expression = format!("[{nested}].all(x, lists.range(100).all(i, x.hasValue()))");
+        Program::compile(&expression, &[]).unwrap().eval(&[], &Budget::strict(2000)).is_ok()
+    };
+    assert_eq!([1, 25].map(is_affordable), [true, false]);
+}
+
+#[test]
 fn a_strict_budget_charges_a_unit_per_byte_unless_a_string_is_only_copied_or_compared() {
     let is_affordable = |expression, budget: Budget| {
         let program = Program::compile(expression, &[("text", Type::String)]).unwrap();

@@ -152,6 +152,14 @@ impl<'a> Val<'a> {
         }
     }
 
+    /// Number of optionals that are nested directly in this one; 0 for other types.
+    pub(super) fn inner_optionals(&self) -> usize {
+        match self {
+            Self::Optional(Some(inner)) if matches!(**inner, Self::Optional(_)) => 1 + inner.inner_optionals(),
+            _ => 0,
+        }
+    }
+
     /// Converts the value to JSON. This has a cost, because a small value can refer to a large one many times.
     pub fn to_json(&self, budget: &Budget) -> Result<Value, EvalError> {
         budget.run(0, |meter| self.encode(meter))
