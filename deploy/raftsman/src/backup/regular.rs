@@ -15,7 +15,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use store::backup::{Archive, Backups};
+use store::backup::{Archive, Backups, DamageError, OpenError};
 use tokio::task::JoinError;
 
 /// Shortest delay between a server's start and its first backup, so that it becomes ready first.
@@ -172,12 +172,15 @@ impl Files {
         };
         let (target, saved) = backups.save(attached, open).await?;
         let cluster_id = saved.manifest.cluster_id.clone();
-        self.blocking(move |files| files.set_aside_other_clusters(&cluster_id)).await??;
+        // After a failure here, no failed backup may be replaced or removed. A good backup is still kept.
+        let set_aside = self.blocking(move |files| files.set_aside_other_clusters(&cluster_id)).await?;
         if let Err(error) = has_keys {
+            set_aside?;
             self.blocking(move |files| target.commit_as(files.failed(MISSING_KEYS))).await??;
             bail!("{}: {error}", self.failed(MISSING_KEYS).display());
         }
         if let Some(defect) = saved.manifest.defect() {
+            set_aside?;
             let label = if saved.manifest.has_corrupt_alarm { CORRUPT } else { UNCONFIRMED };
             self.blocking(move |files| target.commit_as(files.failed(label))).await??;
             bail!("{}: {defect}", self.failed(label).display());
@@ -186,6 +189,7 @@ impl Files {
         tracing::info!(path = %path.display(), revision = saved.manifest.revision, bytes = saved.bytes, "backup written");
         // The clock may have been set back meanwhile.
         self.blocking(move |files| files.keep_newest(count, time.max(Timestamp::now()))).await??;
+        set_aside?;
         for label in FAILURES {
             self.blocking(move |files| files.remove_failed(label)).await??;
         }
@@ -201,7 +205,13 @@ impl Files {
     fn set_aside_other_clusters(&self, cluster_id: &str) -> Result<()> {
         for label in FAILURES {
             let path = self.failed(label);
-            let Ok(archive) = Archive::open(&path) else { continue };
+            let archive = match Archive::open(&path) {
+                Ok(archive) => archive,
+                Err(OpenError::Damage(DamageError::Read(error))) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(error).with_context(|| format!("cannot read {}", path.display()));
+                }
+                Err(_) => continue,
+            };
             let Some(other) = archive.manifest().filter(|manifest| manifest.cluster_id != cluster_id) else { continue };
             let kept = self.failed(&format!("{label}-{}", other.created_unix_seconds));
             fs::rename(&path, &kept).with_context(|| format!("cannot rename {}", path.display()))?;
@@ -431,6 +441,22 @@ mod tests {
         }
         old.shut_down().await;
         new.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_unreadable_failed_backup_is_kept_and_does_not_prevent_a_new_one() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let settings = BackupConfig { dir: folder.path().to_owned(), interval: RETRY_INTERVAL, count: 1 };
+        let files = files_in(&settings.dir, "a");
+        let member = store::start(store::Config::single(folder.path().join("member")), &supervisor).await.unwrap();
+        // Root can read any file, but not a link to itself.
+        let unreadable = files.failed(UNCONFIRMED);
+        std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+        let error = files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
+        assert!(error.to_string().contains("cannot read"), "{error:#}");
+        assert!(unreadable.is_symlink());
+        assert_eq!(files.list().unwrap().len(), 1);
+        member.shut_down().await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
