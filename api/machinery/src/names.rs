@@ -21,6 +21,11 @@ pub use other::{
 };
 pub use qualified::{is_label_value, is_qualified_name};
 
+/// Longest name of a CSI or DRA driver.
+pub const DRIVER_NAME_BYTES_MAX: usize = 63;
+/// Longest ID that a CSI driver can give to a node.
+pub const CSI_NODE_ID_BYTES_MAX: usize = 256;
+
 /// Error messages about a value; empty if it is valid.
 pub type Problems = Vec<String>;
 

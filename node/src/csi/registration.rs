@@ -8,7 +8,7 @@ use crate::api_request::request;
 use crate::hardware::{Hardware, Registration};
 use crate::rpc::call;
 use crate::volumes::{PLUGIN_FOLDERS, on_node};
-use api_machinery::names::is_dns1123_subdomain;
+use api_machinery::names::{CSI_NODE_ID_BYTES_MAX, DRIVER_NAME_BYTES_MAX, is_dns1123_subdomain};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
 use kube::api::{Patch, PatchParams, PostParams};
@@ -31,9 +31,6 @@ const REGISTRATION_MAX: Duration = Duration::from_secs(30);
 /// Time after which unchanged drivers are written again. A deleted Node returns without its CSINode, topology labels and node IDs.
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(5 * 60);
 const SOCKETS_MAX: usize = 256;
-/// Limits of the API. One entry that exceeds them would make the whole CSINode invalid.
-const NAME_BYTES_MAX: usize = 63;
-const NODE_ID_BYTES_MAX: usize = 256;
 const SERVICE: &str = "/pluginregistration.Registration";
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
@@ -185,8 +182,9 @@ impl Csi {
     }
 }
 
+/// Applies the limits of the API, because one entry that exceeds them would make the whole CSINode invalid.
 fn check(info: &PluginInfo) -> Result<(), String> {
-    if info.name.len() > NAME_BYTES_MAX || !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
+    if info.name.len() > DRIVER_NAME_BYTES_MAX || !is_dns1123_subdomain(&info.name.to_ascii_lowercase()).is_empty() {
         return Err(format!("{:?} is not a valid name of a driver", info.name));
     }
     let is_supported = info.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1."));
@@ -194,8 +192,8 @@ fn check(info: &PluginInfo) -> Result<(), String> {
 }
 
 fn check_node_id(id: &str) -> Result<(), String> {
-    if id.is_empty() || id.len() > NODE_ID_BYTES_MAX {
-        return Err(format!("NodeGetInfo: the node ID must have 1 to {NODE_ID_BYTES_MAX} bytes, not {}", id.len()));
+    if id.is_empty() || id.len() > CSI_NODE_ID_BYTES_MAX {
+        return Err(format!("NodeGetInfo: the node ID must have 1 to {CSI_NODE_ID_BYTES_MAX} bytes, not {}", id.len()));
     }
     Ok(())
 }

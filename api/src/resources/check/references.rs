@@ -3,14 +3,12 @@
 
 use crate::resources::value::{list, same, text};
 use api_machinery::field::{Error, ErrorList, Path};
-use api_machinery::names;
+use api_machinery::names::{self, DRIVER_NAME_BYTES_MAX};
 use api_machinery::selector::validate_label_selector;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Longest name of a CSI driver.
-const DRIVER_NAME_BYTES_MAX: usize = 63;
 /// Longest domain in the name of a signer.
 const SIGNER_DOMAIN_BYTES_MAX: usize = 253;
 /// Longest path in the name of a signer: a DNS subdomain, a dot and a DNS label.

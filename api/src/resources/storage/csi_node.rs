@@ -7,11 +7,10 @@ use crate::resources::value::{
 };
 use crate::resources::{cells, check};
 use api_machinery::field::{Error, ErrorList, Path};
+use api_machinery::names::CSI_NODE_ID_BYTES_MAX;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-
-const NODE_ID_BYTES_MAX: usize = 256;
 
 static INFO: KindInfo = KindInfo {
     subresources: &[Subresource::STATUS],
@@ -106,8 +105,8 @@ fn validate_driver<'a>(driver: &'a Value, path: &Path, names: &mut BTreeSet<&'a 
     let (name, id) = (text(driver, "name"), text(driver, "nodeID"));
     check::driver_name(name, &path.child("name"), errors);
     check::required(id, &path.child("nodeID"), errors);
-    if id.len() > NODE_ID_BYTES_MAX {
-        let text = format!("must be {NODE_ID_BYTES_MAX} characters or less");
+    if id.len() > CSI_NODE_ID_BYTES_MAX {
+        let text = format!("must be {CSI_NODE_ID_BYTES_MAX} characters or less");
         errors.push(Error::invalid(&path.child("nodeID"), id, text));
     }
     let count = int(&driver["allocatable"], "count").unwrap_or(0);
