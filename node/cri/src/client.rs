@@ -147,6 +147,19 @@ impl Client {
         Ok(response.containers)
     }
 
+    /// Makes one further call for each listed container.
+    async fn full_statuses(&self, filter: proto::ContainerFilter) -> Result<Vec<ContainerStatus>> {
+        let mut found = Vec::new();
+        for listed in self.containers(filter).await? {
+            match self.full_status(listed).await {
+                Ok(status) => found.push(status),
+                Err(error) if error.is_not_found() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(found)
+    }
+
     /// Combines the listed container with the fields that only the status call returns.
     async fn full_status(&self, listed: proto::Container) -> Result<ContainerStatus> {
         let request = proto::ContainerStatusRequest { container_id: listed.id.clone(), verbose: false };
@@ -343,15 +356,13 @@ impl Runtime for Client {
 
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<ContainerStatus>> {
         let filter = proto::ContainerFilter { label_selector: convert::selector(pod_uid), ..Default::default() };
-        let mut found = Vec::new();
-        for listed in self.containers(filter).await? {
-            match self.full_status(listed).await {
-                Ok(status) => found.push(status),
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(found)
+        self.full_statuses(filter).await
+    }
+
+    async fn list_attempts(&self, pod_uid: &str, name: &str) -> Result<Vec<ContainerStatus>> {
+        let mut label_selector = convert::selector(Some(pod_uid));
+        label_selector.insert(LABEL_CONTAINER_NAME.to_owned(), name.to_owned());
+        self.full_statuses(proto::ContainerFilter { label_selector, ..Default::default() }).await
     }
 
     async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String> {

@@ -83,6 +83,11 @@ pub trait Runtime: Send + Sync + 'static {
     async fn container_status(&self, id: &str) -> Result<ContainerStatus>;
     /// Lists the containers of a pod, or all.
     async fn list_containers(&self, pod_uid: Option<&str>) -> Result<Vec<ContainerStatus>>;
+    /// Lists the containers of a pod that have this name: the current one and earlier attempts.
+    async fn list_attempts(&self, pod_uid: &str, name: &str) -> Result<Vec<ContainerStatus>> {
+        let all = self.list_containers(Some(pod_uid)).await?;
+        Ok(all.into_iter().filter(|container| container.name == name).collect())
+    }
     /// Prepares a stream of a container or sandbox, and returns the URL at which it can be opened once.
     async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String>;
     /// Runs a command in a container and waits for its end.

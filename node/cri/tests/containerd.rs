@@ -113,6 +113,9 @@ async fn scenario(directory: &Path) {
     let web = client.create_container(&sandbox, &container("web", &[]), &pod).await.unwrap();
     assert_eq!(sources.map(|source| send_from(directory, source)), [Ok(()), Err(ErrorKind::PermissionDenied)]);
     client.start_container(&web).await.unwrap();
+    for (uid, name, count) in [("uid-1", "web", 1), ("uid-1", "other", 0), ("other", "web", 0)] {
+        assert_eq!(client.list_attempts(uid, name).await.unwrap().len(), count, "{uid} {name}");
+    }
     let page = until(|| async {
         let get = Command::new("/bin/busybox").args(["wget", "-q", "-O", "-", &format!("http://{ip}/")]).output();
         get.ok().filter(|output| output.status.success()).map(|output| output.stdout)

@@ -50,12 +50,12 @@ async fn open(
     let bad = |message: String| (StatusCode::BAD_REQUEST, message);
     let options = parse_options(query, Timestamp::now())
         .ok_or_else(|| (StatusCode::UNPROCESSABLE_ENTITY, "{\"message\": \"Invalid request.\"}".to_owned()))?;
-    let pod = pod_on_node(backend, namespace, name).await?;
-    let (pod, names) = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
-    if names.into_iter().all(|own| own != container) {
+    let pod = pod_on_node(backend, namespace, name, container).await?;
+    let (pod, has_container) = pod.ok_or_else(|| (StatusCode::NOT_FOUND, format!("pod {name:?} not found\n")))?;
+    if !has_container {
         return Err((StatusCode::NOT_FOUND, format!("container {container:?} not found in pod {name:?}\n")));
     }
-    let all = backend.runtime.list_containers(Some(uid(&pod))).await.map_err(|error| bad(error.to_string()))?;
+    let all = backend.runtime.list_attempts(uid(&pod), container).await.map_err(|error| bad(error.to_string()))?;
     let previous = query.get("previous").is_some_and(|value| value == "true");
     let chosen = match choose(&pod, name, container, all, previous).map_err(bad)? {
         Ok(chosen) => chosen,
@@ -245,6 +245,19 @@ pub(crate) mod tests {
         let crashing =
             with_status(json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended("r://2")}));
         assert_eq!(choose(&crashing, "p", "c", Vec::new(), true), Ok(Err("r://2".to_owned())));
+    }
+
+    #[tokio::test]
+    async fn logs_and_streams_do_not_list_all_containers_of_a_pod() {
+        let spec = json!({"containers": [{"name": "c"}], "nodeName": "node"});
+        let pod = json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec});
+        let runtime = Arc::new(crate::testing::runtime::FaultyRuntime::new());
+        let backend = Arc::new(Backend { runtime: Arc::clone(&runtime) as _, ..backend_with(pod) });
+        open(&backend, "n", "p", "c", &HashMap::new()).await.unwrap_err();
+        let names = [("namespace", "n"), ("pod", "p"), ("container", "c")];
+        let names = names.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        crate::server::streams::find(&backend, &names).await.unwrap_err();
+        assert_eq!(["list_attempts", "list_containers"].map(|call| runtime.was_called(call)), [true, false]);
     }
 
     pub(crate) fn backend_with(pod: Value) -> Backend {

@@ -4,13 +4,13 @@
 
 use super::Backend;
 use crate::static_pods::mirror;
+use api_client::MIRROR_ANNOTATION;
 use api_client::key::escape;
 use axum::http::StatusCode;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kube::Resource;
 use kube::api::{GetParams, ObjectMeta};
 use serde::Deserialize;
-use std::collections::BTreeMap;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -25,7 +25,13 @@ struct Metadata {
     name: Option<String>,
     namespace: Option<String>,
     uid: Option<String>,
-    annotations: Option<BTreeMap<String, String>>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Deserialize)]
+struct Annotations {
+    #[serde(rename = "kubernetes.io/config.mirror")]
+    mirror: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -50,13 +56,14 @@ struct Status {
     ephemeral_container_statuses: Option<Vec<ContainerStatus>>,
 }
 
-/// The pod and the names of its containers, if it is bound to this node. The pod has only its identity and the statuses of its
-/// containers. A mirror pod has the UID of its static pod.
+/// The pod, if it is bound to this node, and whether it has the container. The pod has only its identity and the status of that
+/// container. A mirror pod has the UID of its static pod.
 pub(super) async fn pod_on_node(
     backend: &Backend,
     namespace: &str,
     name: &str,
-) -> Result<Option<(Pod, Vec<String>)>, (StatusCode, String)> {
+    container: &str,
+) -> Result<Option<(Pod, bool)>, (StatusCode, String)> {
     let Parts { metadata, spec, status } = match get(backend, namespace, name).await {
         Ok(parts) if parts.spec.node_name == backend.node_name => parts,
         Ok(_) => return Ok(None),
@@ -65,17 +72,16 @@ pub(super) async fn pod_on_node(
         Err(error) => return Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     };
     let Metadata { name, namespace, uid, annotations } = metadata;
-    let Status { init_container_statuses, container_statuses, ephemeral_container_statuses } = status;
-    let status =
-        PodStatus { init_container_statuses, container_statuses, ephemeral_container_statuses, ..PodStatus::default() };
+    let original = annotations.and_then(|annotations| annotations.mirror);
+    let annotations = original.map(|uid| [(MIRROR_ANNOTATION.to_owned(), uid)].into());
     let metadata = ObjectMeta { name, namespace, uid, annotations, ..ObjectMeta::default() };
-    let mut pod = Pod { metadata, spec: None, status: Some(status) };
-    if mirror::original(&pod).is_none() {
-        pod.metadata.annotations = None;
-    }
+    let statuses = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
+    let own = statuses.into_iter().flatten().flatten().find(|one| one.name == container);
+    let status = PodStatus { container_statuses: own.map(|own| vec![own]), ..PodStatus::default() };
     let containers = [spec.init_containers, spec.containers, spec.ephemeral_containers];
-    let names = containers.into_iter().flatten().map(|container| container.name).collect();
-    Ok(Some((mirror::resolve(backend.runtime.as_ref(), pod).await, names)))
+    let has_container = containers.into_iter().flatten().any(|one| one.name == container);
+    let pod = Pod { metadata, spec: None, status: Some(status) };
+    Ok(Some((mirror::resolve(backend.runtime.as_ref(), pod).await, has_container)))
 }
 
 async fn get(backend: &Backend, namespace: &str, name: &str) -> kube::Result<Parts> {
@@ -95,7 +101,7 @@ mod tests {
         let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [], "nodeName": "node"}});
         let backend = backend_with(pod);
         for (namespace, name, is_found) in [("n", "p", true), ("n/pods/p?", "x", false), ("n", "x/pods/p", false)] {
-            let found = pod_on_node(&backend, namespace, name).await.unwrap();
+            let found = pod_on_node(&backend, namespace, name, "c").await.unwrap();
             assert_eq!(found.is_some(), is_found, "{namespace} {name}");
         }
     }
@@ -105,7 +111,7 @@ mod tests {
         let spec = json!({"containers": [{"name": "c", "args": ["LARGE"]}], "volumes": [{"name": "LARGE"}], "nodeName": "node"});
         let pod = json!({"metadata": {"name": "p", "labels": {"LARGE": ""}}, "spec": spec});
         let backend = backend_with(pod);
-        let found = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
+        let found = pod_on_node(&backend, "n", "p", "c").await.unwrap().unwrap();
         assert!(!format!("{found:?}").contains("LARGE"));
     }
 
@@ -117,7 +123,19 @@ mod tests {
             "volumes": "not a list", "nodeName": "node",
         });
         let backend = backend_with(json!({"metadata": {"name": "p"}, "spec": spec}));
-        let (_, names) = pod_on_node(&backend, "n", "p").await.unwrap().unwrap();
-        assert_eq!(names, ["i", "c", "e"]);
+        for (name, exists) in [("i", true), ("c", true), ("e", true), ("x", false)] {
+            assert_eq!(pod_on_node(&backend, "n", "p", name).await.unwrap().unwrap().1, exists, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_keeps_only_the_mirror_annotation_and_the_status_of_its_container() {
+        let metadata = json!({"name": "p", "annotations": {MIRROR_ANNOTATION: "static", "LARGE": ""}});
+        let status = json!({"containerStatuses": [{"name": "LARGE"}], "initContainerStatuses": [{"name": "i"}]});
+        let backend = backend_with(json!({"metadata": metadata, "spec": {"nodeName": "node"}, "status": status}));
+        let (pod, _) = pod_on_node(&backend, "n", "p", "i").await.unwrap().unwrap();
+        assert!(!format!("{pod:?}").contains("LARGE"));
+        assert_eq!(mirror::original(&pod), Some("static"));
+        assert_eq!(pod.status.unwrap().container_statuses.unwrap()[0].name, "i");
     }
 }

@@ -93,21 +93,22 @@ fn parse(path: &str, query: &[(String, String)]) -> Result<Stream, String> {
 }
 
 /// The ID of the running container in the path or, if it names none, of the pod's sandbox.
-async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<String, Failure> {
+pub(super) async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<String, Failure> {
     let (namespace, name) = (&names["namespace"], &names["pod"]);
-    let pod = pod_on_node(backend, namespace, name).await?;
+    let container = names.get("container");
+    let pod = pod_on_node(backend, namespace, name, container.map_or("", String::as_str)).await?;
     let uid = pod
         .map(|(pod, _)| uid(&pod).to_owned())
         .ok_or_else(|| (StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
-    let Some(container) = names.get("container") else {
+    let Some(container) = container else {
         let sandboxes = backend.runtime.list_pod_sandboxes(Some(&uid)).await.map_err(internal)?;
         let ready = sandboxes.into_iter().find(|sandbox| sandbox.ready);
         return ready
             .map(|sandbox| sandbox.id)
             .ok_or_else(|| internal(format!("pod not found (\"{name}_{namespace}\")")));
     };
-    let containers = backend.runtime.list_containers(Some(&uid)).await.map_err(internal)?;
-    let running = containers.into_iter().find(|one| one.name == *container && one.state == ContainerState::Running);
+    let containers = backend.runtime.list_attempts(&uid, container).await.map_err(internal)?;
+    let running = containers.into_iter().find(|one| one.state == ContainerState::Running);
     running.map(|one| one.id).ok_or_else(|| internal(format!("container not found ({container:?})")))
 }
 

@@ -212,6 +212,12 @@ impl Runtime for FaultyRuntime {
         Ok(containers.into_iter().map(|one| ContainerStatus { log_path: self.log_path.clone(), ..one }).collect())
     }
 
+    async fn list_attempts(&self, pod_uid: &str, name: &str) -> Result<Vec<ContainerStatus>> {
+        self.before("list_attempts").await?;
+        let containers = self.inner.list_attempts(pod_uid, name).await?;
+        Ok(containers.into_iter().map(|one| ContainerStatus { log_path: self.log_path.clone(), ..one }).collect())
+    }
+
     async fn stream_url(&self, id: &str, stream: &Stream) -> Result<String> {
         self.inner.stream_url(id, stream).await
     }

@@ -132,6 +132,7 @@ pub(super) fn unambiguous_image_name(image: &str) -> String {
 pub(super) fn container_config(config: &ContainerConfig, pod: &SandboxConfig) -> proto::ContainerConfig {
     let mut labels = config.labels.clone();
     labels.insert(LABEL_POD_UID.to_owned(), pod.uid.clone());
+    labels.insert(LABEL_CONTAINER_NAME.to_owned(), config.name.clone());
     labels.insert(LABEL_RESTART.to_owned(), String::new());
     let env = |(key, value): &(String, String)| proto::KeyValue { key: key.clone(), value: value.clone() };
     proto::ContainerConfig {
@@ -492,6 +493,7 @@ mod tests {
         let pod = SandboxConfig { uid: "u".into(), ..SandboxConfig::default() };
         let config = container_config(&ContainerConfig::default(), &pod);
         let mut labels = selector(Some("u"));
+        labels.insert(LABEL_CONTAINER_NAME.to_owned(), String::new());
         labels.insert(LABEL_RESTART.to_owned(), String::new());
         assert_eq!(config.labels, labels);
         let context = config.linux.unwrap().security_context.unwrap();
