@@ -4,11 +4,13 @@ use crate::locks::Locks;
 use crate::slots::{Slot, Slots};
 use api_client::key::escape;
 use futures::future::BoxFuture;
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::ListParams;
-use kube::{Api, Client, Resource};
+use kube::api::{GetParams, ListParams};
+use kube::{Client, Resource};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +24,8 @@ const ENTRY_BYTES: usize = 64;
 const ERROR_BYTES: usize = 512;
 /// Objects that are longer together need a slot, because all pods of a node fetch theirs at the same time after a start.
 const SMALL_BYTES_MAX: usize = 1 << 20;
+/// Responses that are longer together need a slot, too. Their metadata is not kept, but takes time to read.
+const SMALL_RESPONSES_BYTES_MAX: usize = 4 << 20;
 /// Pods and containers whose long objects are in memory at the same time.
 const SLOTS: usize = 2;
 /// Longest wait for a slot. The pod's worker then tries again later.
@@ -104,6 +108,7 @@ pub struct Sources {
     /// The objects whose request has failed.
     failed: BTreeMap<(Kind, String), kube::Error>,
     bytes: usize,
+    response_bytes: usize,
     /// The slot for long objects.
     slot: Option<Slot>,
 }
@@ -152,15 +157,20 @@ impl Fetcher {
         wanted: &BTreeSet<(Kind, String)>,
         trim: fn(ConfigMap) -> ConfigMap,
     ) -> Result<Sources, FetchError> {
-        let config_maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
+        let [config_maps, secrets] =
+            [ConfigMap::url_path(&(), Some(namespace)), Secret::url_path(&(), Some(namespace))]
+                .map(kube::core::Request::new);
         let mut sources = Sources::default();
         for (kind, name) in wanted {
             let fetched = match kind {
-                Kind::ConfigMap => {
-                    config_maps.get_opt(&escape(name)).await.map(|one| sources.insert_config_map(name, one.map(trim)))
-                }
-                Kind::Secret => secrets.get_opt(&escape(name)).await.map(|one| sources.insert_secret(name, one)),
+                Kind::ConfigMap => self.get(&config_maps, name, &mut sources.response_bytes).await.map(|found| {
+                    let object =
+                        |Payload { data, binary_data }| ConfigMap { data, binary_data, ..ConfigMap::default() };
+                    sources.insert_config_map(name, found.map(object).map(trim));
+                }),
+                Kind::Secret => self.get(&secrets, name, &mut sources.response_bytes).await.map(|found| {
+                    sources.insert_secret(name, found.map(|Payload { data, .. }| Secret { data, ..Secret::default() }));
+                }),
             };
             if let Err(error) = fetched {
                 sources.bytes += ERROR_BYTES + name.len() + error.to_string().len();
@@ -169,11 +179,28 @@ impl Fetcher {
             if sources.bytes > BYTES_MAX {
                 return Err(FetchError::TooLong);
             }
-            if sources.bytes > SMALL_BYTES_MAX && !sources.has_slot() {
+            let is_long = sources.bytes > SMALL_BYTES_MAX || sources.response_bytes > SMALL_RESPONSES_BYTES_MAX;
+            if is_long && !sources.has_slot() {
                 sources.slot = Some(self.slot(namespace).await?);
             }
         }
         Ok(sources)
+    }
+
+    /// Reads the data of an object; `None` if it does not exist. Adds the length of the response to `response_bytes`.
+    async fn get<V: DeserializeOwned>(
+        &self,
+        objects: &kube::core::Request,
+        name: &str,
+        response_bytes: &mut usize,
+    ) -> kube::Result<Option<Payload<V>>> {
+        let request = objects.get(&escape(name), &GetParams::default()).map_err(kube::Error::BuildRequest)?;
+        let text = match self.client.request_text(request).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(None),
+            response => response?,
+        };
+        *response_bytes += text.len();
+        serde_json::from_str(&text).map(Some).map_err(kube::Error::SerdeError)
     }
 
     /// Waits for a slot, which a pod needs to keep large ConfigMaps, Secrets or volume files in memory.
@@ -283,6 +310,14 @@ impl Sources {
             found => Ok(found),
         }
     }
+}
+
+/// The data of a ConfigMap or secret. Its metadata is skipped: `managedFields` can take 30 MB when decoded.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Payload<V> {
+    data: Option<BTreeMap<String, V>>,
+    binary_data: Option<BTreeMap<String, ByteString>>,
 }
 
 /// The parts of a Service that environment variables need. The others can be large, and kube-apiserver accepts times in them that
@@ -479,6 +514,22 @@ mod tests {
             |sources: Sources| sources.found.into_values().flatten().flat_map(Data::into_keys).collect::<Vec<_>>();
         assert_eq!(keys(fetcher.fetch_for_variables("a", &wanted(1)).await.unwrap()), ["text"]);
         assert_eq!(keys(fetcher.fetch_for_volumes("a", &wanted(1)).await.unwrap()), ["binary", "text"]);
+    }
+
+    #[tokio::test]
+    async fn metadata_is_not_decoded_but_counts_for_the_slots() {
+        let metadata = json!({"managedFields": "x".repeat(1_000_000)});
+        let object = json!({"metadata": metadata, "data": {"k": "eA=="}}).to_string();
+        let respond = move |_: Request<kube::client::Body>| {
+            std::future::ready(Ok::<_, Infallible>(Response::new(Body::from(object.clone()))))
+        };
+        let fetcher = Fetcher::new(Client::new(tower::service_fn(respond), "default"));
+        let both = [Kind::ConfigMap, Kind::Secret].map(|kind| (kind, "x".to_owned())).into();
+        let sources = fetcher.fetch_for_variables("a", &both).await.unwrap();
+        assert_eq!(sources.data(Kind::ConfigMap, "x", false).unwrap().unwrap()["k"], b"eA==");
+        assert_eq!(sources.data(Kind::Secret, "x", false).unwrap().unwrap()["k"], b"x");
+        assert!(!sources.has_slot());
+        assert!(fetcher.fetch_for_variables("a", &wanted(5)).await.unwrap().has_slot());
     }
 
     #[tokio::test]
