@@ -1,5 +1,6 @@
 //! Mounts memory file systems, and removes the folders of pods with everything that is mounted below them.
 
+use super::fail_if_abandoned;
 use crate::files::{by_descriptor, tree};
 use crate::tasks::blocking;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, stat, statvfs};
@@ -12,6 +13,7 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 
 /// The kernel's list of mounts. `mountinfo` also has the source folder of each bind mount, and a container can move the folder of a
 /// `subPath` to a path of any length.
@@ -110,12 +112,17 @@ pub(crate) async fn is_mounted_async(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// A mount remains, in which case nothing is removed, or a file cannot be removed.
 pub fn remove(folder: &Path) -> io::Result<()> {
-    if is_missing(folder) {
+    remove_each(&[folder.to_owned()], &CancellationToken::new())
+}
+
+/// As [`remove`] for each path, without a search of the kernel's list for each. No path may be below another one.
+pub(crate) fn remove_each(paths: &[PathBuf], abandoned: &CancellationToken) -> io::Result<()> {
+    let paths: BTreeSet<_> = paths.iter().filter(|path| !is_missing(path)).map(|path| as_listed(path)).collect();
+    if paths.is_empty() {
         return Ok(());
     }
-    let folder = &as_listed(folder);
-    unmount_all(folder)?;
-    tree::remove(folder)
+    unmount_each(&paths, abandoned)?;
+    paths.iter().try_for_each(|path| fail_if_abandoned(abandoned).and_then(|()| tree::remove(path)))
 }
 
 /// As [`remove`], with a separate thread for the unmounts. Even with `DETACH`, the last unmount of an NFS volume can wait for its
@@ -147,9 +154,13 @@ pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
 /// # Errors
 /// A mount remains.
 pub fn unmount_all(folder: &Path) -> io::Result<()> {
-    let folder = &as_listed(folder);
+    unmount_each(&[as_listed(folder)].into(), &CancellationToken::new())
+}
+
+/// Stops when `abandoned` is cancelled, because a later attempt may have mounted something on these paths again.
+fn unmount_each(paths: &BTreeSet<PathBuf>, abandoned: &CancellationToken) -> io::Result<()> {
     let list = fs::read(MOUNTS)?;
-    let (mut left, on_nfs) = (below(&list, folder), BTreeSet::from_iter(below_with_type(&list, folder, b"nfs")));
+    let (mut left, on_nfs) = (below_any(&list, paths, b""), BTreeSet::from_iter(below_any(&list, paths, b"nfs")));
     drop(list);
     // A mount can cover others: repeat until none is left, but not more often than there were mounts.
     for _ in 0..=left.len() {
@@ -158,6 +169,7 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
         left.sort();
         let mut rest = left.as_slice();
         while let Some(path) = rest.first() {
+            fail_if_abandoned(abandoned)?;
             let count = rest.iter().take_while(|other| other.starts_with(path)).count();
             rest = &rest[count..];
             // A bind mount gets copies of later mounts in its source, and their unmount would propagate back to the originals.
@@ -171,7 +183,7 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
                 unmount_copies(path)?;
             }
         }
-        left = below(&fs::read(MOUNTS)?, folder);
+        left = below_any(&fs::read(MOUNTS)?, paths, b"");
         if left.is_empty() {
             break;
         }
@@ -187,7 +199,7 @@ pub fn unmount_all(folder: &Path) -> io::Result<()> {
 fn unmount_copies(point: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (point.parent(), point.file_name()) else { return Ok(()) };
     let (list, root) = (fs::read(MOUNTS)?, Path::new("/"));
-    let (mut candidates, on_nfs) = (below(&list, root), below_with_type(&list, root, b"nfs"));
+    let (mut candidates, on_nfs) = (below(&list, root), below_any(&list, &[root.to_owned()].into(), b"nfs"));
     let tail = Path::new(parent.file_name().unwrap_or_default()).join(name);
     candidates.retain(|other| other.ends_with(&tail) && !on_nfs.iter().any(|nfs| other.starts_with(nfs)));
     let own = stat(parent)?;
@@ -230,17 +242,21 @@ fn as_listed(path: &Path) -> PathBuf {
 /// The mount points at and below a folder, from the kernel's list. The list need not be UTF-8: it contains the names of
 /// folders on NFS servers.
 fn below(list: &[u8], folder: &Path) -> Vec<PathBuf> {
-    below_with_type(list, folder, b"")
+    below_any(list, &[folder.to_owned()].into(), b"")
 }
 
-/// As [`below`], for the file systems whose type begins with `prefix`.
-fn below_with_type(list: &[u8], folder: &Path, prefix: &[u8]) -> Vec<PathBuf> {
+/// As [`below`], for several folders of which none is below another, and for the file systems whose type begins with `prefix`.
+fn below_any(list: &[u8], folders: &BTreeSet<PathBuf>, prefix: &[u8]) -> Vec<PathBuf> {
     let points = list.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ');
         let point = fields.nth(1)?;
         fields.next()?.starts_with(prefix).then(|| unescape(point))
     });
-    points.filter(|point| point.starts_with(folder)).collect()
+    // Paths are ordered by their components, so only the last folder before a point can contain it.
+    let is_below = |point: &PathBuf| {
+        folders.range::<PathBuf, _>(..=point).next_back().is_some_and(|folder| point.starts_with(folder))
+    };
+    points.filter(is_below).collect()
 }
 
 /// Decodes a path from the kernel's list, in which spaces and some other characters are written as three octal digits.
@@ -272,6 +288,17 @@ mod tests {
     fn mount_points_are_found_by_whole_names() {
         let list = b"tmpfs /a tmpfs rw 0 0\nx /a/b\\040c x rw 0 0\nx /ab x rw 0 0\n";
         assert_eq!(below(list, Path::new("/a")), [PathBuf::from("/a"), PathBuf::from("/a/b c")]);
+    }
+
+    #[test]
+    fn mount_points_are_found_below_each_of_several_folders() {
+        let list =
+            ["/", "/a/1", "/a/1/x", "/a/1-b", "/a/10", "/a/2", "/b/0/y"].map(|point| format!("x {point} x rw 0 0\n"));
+        let folders = ["/a/1", "/a/1-a", "/a/10", "/b/0"].map(PathBuf::from).into();
+        assert_eq!(
+            below_any(list.concat().as_bytes(), &folders, b""),
+            ["/a/1", "/a/1/x", "/a/10", "/b/0/y"].map(PathBuf::from)
+        );
     }
 
     #[test]
