@@ -3,6 +3,7 @@
 use super::{Failure, RETRY, Worker};
 use crate::container_setup::fields::find;
 use crate::container_setup::storage;
+use crate::pods::ephemeral;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::plan::Plan;
 use crate::pods::roster::Leftovers;
@@ -172,10 +173,33 @@ impl Worker {
         for one in ended.filter(|one| one.message.is_empty()) {
             let message = setup.termination_message(uid(pod), &one.name, one.attempt).await;
             one.message = message.unwrap_or_default();
-            let policy = find(pod, &one.name).and_then(|container| container.termination_message_policy.as_deref());
-            if one.message.is_empty() && one.exit_code != 0 && policy == Some("FallbackToLogsOnError") {
+            if one.message.is_empty() && one.exit_code != 0 && falls_back_to_logs(pod, &one.name) {
                 one.message = setup.termination_message_from_log(&one.log_path).await.unwrap_or_default();
             }
         }
+    }
+}
+
+fn falls_back_to_logs(pod: &Pod, container: &str) -> bool {
+    let of_ephemeral = || Some(&ephemeral::all(pod).find(|one| one.name == container)?.termination_message_policy);
+    let policy = find(pod, container).map(|one| &one.termination_message_policy).or_else(of_ephemeral);
+    policy.and_then(Option::as_deref) == Some("FallbackToLogsOnError")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn ephemeral_containers_can_fall_back_to_their_logs() {
+        let list =
+            |name| json!([{"name": name, "terminationMessagePolicy": "FallbackToLogsOnError"}, {"name": "plain"}]);
+        let pod = serde_json::from_value(json!({"spec": {"containers": list("c"), "ephemeralContainers": list("e")}}))
+            .unwrap();
+        assert_eq!(
+            ["c", "e", "plain", "unknown"].map(|name| falls_back_to_logs(&pod, name)),
+            [true, true, false, false]
+        );
     }
 }
