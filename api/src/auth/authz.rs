@@ -17,6 +17,7 @@ pub mod rule;
 use crate::auth::external::Link;
 use crate::auth::user::{MASTERS, UserInfo};
 use crate::outbound::turns::Turns;
+use crate::registry::lane::Lane;
 use futures::FutureExt;
 use parking_lot::RwLock;
 use std::sync::Arc;
@@ -48,6 +49,8 @@ pub struct Authorizer {
     nodes: Option<NodeAuthorizer>,
     chain: RwLock<Option<Arc<[Link]>>>,
     slow_turns: Turns<1, { usize::MAX }>,
+    /// Runs the long comparisons of escalation checks.
+    comparisons: Lane,
 }
 
 impl Authorizer {

@@ -4,7 +4,7 @@
 //! In kube-apiserver: `pkg/registry/rbac/validation/rule.go` and the `policybased` storages of the four kinds.
 
 use crate::auth::UserInfo;
-use crate::auth::authz::policy::RoleRef;
+use crate::auth::authz::policy::{Listed, RoleRef};
 use crate::auth::authz::rule::{ITEM_BYTES, Rule, compact, quote_list};
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::MASTERS;
@@ -24,6 +24,11 @@ const PERMISSIONS_MAX: usize = 10_000;
 /// Maximum number of lookups in the user's rules for one comparison. Permissions that are left then count as not held. A role can
 /// have tens of thousands of rules, and so can the user.
 const LOOKUPS_MAX: usize = 2_000_000;
+
+/// A comparison that needs more lookups, which take some milliseconds at worst, is repeated in the slow lane.
+const BRIEF_LOOKUPS_MAX: usize = 20_000;
+/// More held and granted rules are compared in the slow lane, too. They are sorted without any lookup.
+const BRIEF_RULES_MAX: usize = 2_000;
 
 /// The API group of the RBAC kinds.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -46,7 +51,7 @@ pub async fn check_role(
         return Ok(());
     }
     let forbidden = |reason| Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason);
-    confirm_no_escalation(authorizer, user, namespace, &rules_of(role)).map_err(forbidden)?;
+    confirm_no_escalation(authorizer, user, namespace, &rules_of(role)).await.map_err(forbidden)?;
     check_aggregation(authorizer, user, namespace, resource, path_name, role).await
 }
 
@@ -68,7 +73,7 @@ pub async fn check_aggregation(
     {
         return Ok(());
     }
-    confirm_no_escalation(authorizer, user, namespace, &[Rule::everything(), Rule::every_path()]).map_err(|_| {
+    confirm_no_escalation(authorizer, user, namespace, &[Rule::everything(), Rule::every_path()]).await.map_err(|_| {
         let reason = "must have cluster-admin privileges to use the aggregationRule";
         Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason)
     })
@@ -109,6 +114,7 @@ pub async fn check_binding(
         // kube-apiserver names the resource of the binding here, not that of the missing role.
         .ok_or_else(|| Status::not_found(GroupResource { group: GROUP, resource }, &role.name))?;
     confirm_no_escalation(authorizer, user, namespace, &rules)
+        .await
         .map_err(|reason| Status::forbidden(GroupResource { group: GROUP, resource }, name, reason))
 }
 
@@ -119,15 +125,41 @@ pub fn rules_of(role: &Value) -> Vec<Rule> {
 }
 
 /// Checks that the user has every permission in `rules`. The error is kube-apiserver's message.
-fn confirm_no_escalation(
+async fn confirm_no_escalation(
     authorizer: &Authorizer,
     user: &UserInfo,
     namespace: &str,
     rules: &[Rule],
 ) -> Result<(), String> {
     let listed = authorizer.rules_for(user, namespace);
+    let is_small = listed.rules().count() + rules.len() <= BRIEF_RULES_MAX;
+    // An incomplete result can take megabytes, so it is dropped before the wait.
+    let brief = is_small.then(|| missing_rules(&listed, rules, BRIEF_LOOKUPS_MAX));
+    let decided = brief.and_then(|(missing, is_decided)| is_decided.then_some(missing));
+    let missing = match decided {
+        Some(missing) => missing,
+        None => authorizer.comparisons.run_for(user.owner(), || missing_rules(&listed, rules, LOOKUPS_MAX).0).await,
+    };
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let missing: BTreeSet<String> = compact(missing).iter().map(Rule::compact_string).collect();
+    let mut text = format!(
+        "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
+        quote(&user.name),
+        quote_list(&user.groups),
+        missing.into_iter().collect::<Vec<_>>().join("\n")
+    );
+    if !listed.errors.is_empty() {
+        text.push_str(&format!("; resolution errors: [{}]", listed.errors.join(", ")));
+    }
+    Err(text)
+}
+
+/// The parts of `rules` that are not among the `listed` ones, and whether the lookups were enough to decide that.
+fn missing_rules(listed: &Listed, rules: &[Rule], lookups_max: usize) -> (Vec<Rule>, bool) {
     let held: Vec<&Rule> = listed.rules().collect();
-    let lookups_left = Cell::new(LOOKUPS_MAX);
+    let lookups_left = Cell::new(lookups_max);
     let is_within_limit = |lookups: usize| {
         let left = lookups_left.get().checked_sub(lookups);
         lookups_left.set(left.unwrap_or(0));
@@ -149,18 +181,5 @@ fn confirm_no_escalation(
             None => missing.push(rule.clone()),
         }
     }
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let missing: BTreeSet<String> = compact(missing).iter().map(Rule::compact_string).collect();
-    let mut text = format!(
-        "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
-        quote(&user.name),
-        quote_list(&user.groups),
-        missing.into_iter().collect::<Vec<_>>().join("\n")
-    );
-    if !listed.errors.is_empty() {
-        text.push_str(&format!("; resolution errors: [{}]", listed.errors.join(", ")));
-    }
-    Err(text)
+    (missing, lookups_left.get() > 0)
 }

@@ -296,9 +296,37 @@ async fn roles_and_bindings_with_thousands_of_items_are_compared_quickly() {
     assert_eq!(review::rules(&authorizer, &jane, "a")["incomplete"], true);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_long_comparisons_of_roles_wait_for_the_slow_lane() {
+    let (authorizer, jane) = (authorizer(), UserInfo::new("jane", ["dev"]));
+    let rule = |verb: &str, names: u32| {
+        let names: Vec<_> = (0..names).map(|number| format!("n{number}")).collect();
+        json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"], "resourceNames": names})
+    };
+    authorizer.update(|policy| {
+        let held = [vec![rule("patch", 64); 500], vec![rule("delete", 64)]].concat();
+        policy.set_role("a", "held", role(held.into()));
+        policy.set_binding("a", "held", binding("Role", "held", json!([{"kind": "User", "name": "jane"}])));
+    });
+    let [short, long] = [1, 63].map(|names| json!({"metadata": {"name": "r"}, "rules": [rule("delete", names)]}));
+    let slots = authorizer.comparisons.fill();
+    // The paused clock advances only when a check cannot go on.
+    let limit = Duration::from_secs(1);
+    assert_eq!(
+        tokio::time::timeout(limit, check_role(&authorizer, &jane, "a", "roles", "r", &short)).await,
+        Ok(Ok(()))
+    );
+    let mut waiting = Box::pin(check_role(&authorizer, &jane, "a", "roles", "r", &long));
+    assert!(tokio::time::timeout(limit, &mut waiting).await.is_err());
+    let identical = json!({"metadata": {"name": "r"}, "rules": vec![rule("delete", 64); 2_000]});
+    assert!(tokio::time::timeout(limit, check_role(&authorizer, &jane, "a", "roles", "r", &identical)).await.is_err());
+    drop(slots);
+    waiting.await.unwrap();
+}
+
 /// Operators add rules for each of their custom resources to the role `admin`.
-#[test]
-fn a_user_may_bind_an_own_role_with_a_thousand_rules() {
+#[tokio::test]
+async fn a_user_may_bind_an_own_role_with_a_thousand_rules() {
     let (authorizer, jane) = (authorizer(), UserInfo::new("jane", ["dev"]));
     let verbs = ["get", "list", "watch", "create", "update", "patch", "delete"];
     let rule = |number: u32| json!({"verbs": verbs, "apiGroups": ["example.com"], "resources": [format!("r{number}")]});
@@ -309,7 +337,7 @@ fn a_user_may_bind_an_own_role_with_a_thousand_rules() {
     });
     for (name, is_allowed) in [("own", true), ("more", false)] {
         let wanted = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": name}});
-        let outcome = check_binding(&authorizer, &jane, "a", "rolebindings", &wanted).now_or_never().unwrap();
+        let outcome = check_binding(&authorizer, &jane, "a", "rolebindings", &wanted).await;
         assert_eq!(outcome.is_ok(), is_allowed, "{name}");
     }
 }
@@ -328,8 +356,8 @@ fn an_error_names_few_missing_roles() {
     assert_eq!(reason.matches("not found").count(), 32);
 }
 
-#[test]
-fn long_names_count_towards_the_limits_of_rbac() {
+#[tokio::test]
+async fn long_names_count_towards_the_limits_of_rbac() {
     let (authorizer, long) = (authorizer(), "n".repeat(1 << 20));
     let group = || json!([{"kind": "Group", "name": "g"}]);
     authorizer.update(|policy| {
@@ -349,10 +377,7 @@ fn long_names_count_towards_the_limits_of_rbac() {
     let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": resources, "resourceNames": [long]});
     let wanted = json!({"metadata": {"name": "r"}, "rules": [rule]});
     let error = check_role(&authorizer, &user, "c", "roles", "r", &wanted);
-    assert!(
-        error.now_or_never().unwrap().unwrap_err().message.contains(r#"Resources:["r0" "r1""#),
-        "the rule is not broken down"
-    );
+    assert!(error.await.unwrap_err().message.contains(r#"Resources:["r0" "r1""#), "the rule is not broken down");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::auth::authz::escalation::{check_aggregation, check_binding, check_role};
 use crate::auth::user::MASTERS;
+use crate::filters::deadline;
 use crate::registry::Registry;
 use crate::registry::strategy::{Cx, Hooks, Reservation};
 use crate::resources::value::{keep, same};
@@ -32,11 +33,15 @@ impl NoEscalation {
             // Even a small object can need millions of lookups.
             registry.wait_for_turn(cx.user).await;
         }
-        if self.resource.ends_with("bindings") {
-            check_binding(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await?;
-        } else {
-            check_role(registry.authorizer(), cx.user, cx.namespace, self.resource, path_name(cx), object).await?;
-        }
+        let check = async {
+            if self.resource.ends_with("bindings") {
+                check_binding(registry.authorizer(), cx.user, cx.namespace, self.resource, object).await
+            } else {
+                check_role(registry.authorizer(), cx.user, cx.namespace, self.resource, path_name(cx), object).await
+            }
+        };
+        // A long comparison waits for others, and writes are not cancelled.
+        tokio::time::timeout(cx.deadline.time_left(), check).await.map_err(|_| deadline::timed_out())??;
         Ok(Reservation::new())
     }
 }
