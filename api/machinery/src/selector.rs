@@ -16,7 +16,7 @@ pub use requirement::{Operator, Requirement};
 
 /// Maximum length of a selector as text; longer ones are rejected. No URL is longer, but access reviews contain selectors in
 /// their body, and parsing takes about a microsecond and 100 bytes of memory per token.
-const TEXT_BYTES_MAX: usize = 64 * 1024;
+pub const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 fn check_length(text: &str) -> Result<(), String> {
     if text.len() <= TEXT_BYTES_MAX {

@@ -5,7 +5,7 @@ use crate::auth::authz::policy::Listed;
 use crate::auth::authz::rule::{Rule, compact};
 use crate::auth::authz::{Attributes, Authorizer};
 use crate::auth::user::AUTHENTICATED;
-use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector, Operator, Requirement};
+use api_machinery::selector::{FieldRequirement, FieldSelector, LabelSelector, Operator, Requirement, TEXT_BYTES_MAX};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -81,7 +81,7 @@ fn field_selector(selector: &Value) -> String {
     if requirements.is_empty() {
         return text(selector, "rawSelector").to_owned();
     }
-    let known = requirements.iter().filter_map(|requirement| {
+    let known = within_limit(requirements).filter_map(|requirement| {
         let negated = match text(requirement, "operator") {
             "In" => false,
             "NotIn" => true,
@@ -103,12 +103,22 @@ fn label_selector(selector: &Value) -> String {
     if requirements.is_empty() {
         return text(selector, "rawSelector").to_owned();
     }
-    let known = requirements.iter().filter_map(|requirement| {
+    let known = within_limit(requirements).filter_map(|requirement| {
         let operator = Operator::from_name(text(requirement, "operator"))
             .filter(|operator| !matches!(operator, Operator::GreaterThan | Operator::LessThan))?;
         Requirement::new(text(requirement, "key"), operator, texts(&requirement["values"])).ok()
     });
     LabelSelector::from_requirements(known.collect()).to_string()
+}
+
+/// The requirements whose keys and values fit into the longest selector. Without the others, the selector matches more.
+fn within_limit(requirements: &[Value]) -> impl Iterator<Item = &Value> {
+    let mut bytes_left = TEXT_BYTES_MAX;
+    requirements.iter().filter(move |requirement| {
+        let values = requirement["values"].as_array().into_iter().flatten().chain([&requirement["key"]]);
+        let bytes = values.map(|value| 1 + value.as_str().map_or(0, str::len)).sum();
+        bytes_left.checked_sub(bytes).inspect(|left| bytes_left = *left).is_some()
+    })
 }
 
 /// kube-apiserver's error for a selector with an invalid raw form or operator. `used` is the text that was evaluated.
@@ -184,6 +194,14 @@ pub fn is_authenticated(user: &UserInfo) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requirements_beyond_the_length_of_a_selector_are_ignored() {
+        let values: Vec<_> = (0..20_000).map(|number| format!("v{number}")).collect();
+        let requirements =
+            json!([{"key": "a", "operator": "In", "values": values}, {"key": "b", "operator": "Exists"}]);
+        assert!(label_selector(&json!({"requirements": requirements})) == "b");
+    }
 
     #[test]
     fn the_key_of_a_requirement_cannot_add_other_requirements() {
