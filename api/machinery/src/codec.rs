@@ -25,7 +25,7 @@ use budget::Budget;
 use bytes::Bytes;
 use serde_json::Value;
 
-pub use budget::{DECODED_BYTES_MAX, memory_bytes};
+pub use budget::{DECODED_BYTES_MAX, memory_bytes, memory_bytes_with_defaults};
 pub(crate) use build::append_name;
 pub use order::in_document_order;
 pub use rename::rename_into;

@@ -335,8 +335,9 @@ fn fits(cx: &Cx<'_>, part: Part, new: &Value, old: &Value) -> bool {
     let has_reserve = part == Part::Status || meta::finalizers(new).count() < meta::finalizers(old).count();
     let reserve = RESERVE_BYTES - if cx.user.node_name().is_some() { CONTROLLER_RESERVE_BYTES } else { 0 };
     let bytes_max = DECODED_BYTES_MAX + if has_reserve { reserve } else { 0 };
-    let bytes = codec::memory_bytes(new);
-    bytes <= bytes_max || bytes <= codec::memory_bytes(old)
+    // A later patch can move empty items to a list in which they get defaults.
+    let bytes = codec::memory_bytes_with_defaults(new);
+    bytes <= bytes_max || bytes <= codec::memory_bytes_with_defaults(old)
 }
 
 /// True if an object that is being deleted has nothing left to wait for after the change.

@@ -49,6 +49,25 @@ pub fn memory_bytes(value: &Value) -> usize {
     }
 }
 
+/// As [`memory_bytes`], with the memory that the decoders count for the defaults of empty list items.
+pub fn memory_bytes_with_defaults(value: &Value) -> usize {
+    memory_bytes(value) + NODE_BYTES * count_empty_items(value)
+}
+
+fn count_empty_items(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => {
+            items.iter().map(|item| usize::from(is_empty_item(item)) + count_empty_items(item)).sum()
+        }
+        Value::Object(fields) => fields.values().map(count_empty_items).sum(),
+        _ => 0,
+    }
+}
+
+fn is_empty_item(item: &Value) -> bool {
+    item.is_null() || item.as_object().is_some_and(Map::is_empty)
+}
+
 /// A limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Exceeded;
@@ -101,7 +120,7 @@ impl Budget {
 
     /// Appends to a list and counts its growth. Null and an empty map count as a map with a field, because they can get defaults.
     pub(crate) fn push(&self, list: &mut Vec<Value>, item: Value) -> Result<(), Exceeded> {
-        if item.is_null() || item.as_object().is_some_and(Map::is_empty) {
+        if is_empty_item(&item) {
             self.take(NODE_BYTES)?;
         }
         if list.len() == list.capacity() {

@@ -178,3 +178,21 @@ async fn the_error_for_a_copied_long_value_is_limited() {
     assert_eq!(code, 422);
     assert!(message.contains("...TRUNCATED: field is immutable"));
 }
+
+#[tokio::test]
+async fn repeated_patches_cannot_store_more_empty_items_than_a_body_may_have() {
+    let server = Server::start().await;
+    let mut object = map("a");
+    object["metadata"]["managedFields"] = json!([
+        {"manager": "x", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"x": []}},
+    ]);
+    server.post(MAPS, &object).await.expect(201);
+    let (path, lists) = (format!("{MAPS}/a"), "/metadata/managedFields/0/fieldsV1/x");
+    let patch = json!([{"op": "add", "path": format!("{lists}/-"), "value": vec![json!({}); 20_000]}]);
+    let mut stored = Vec::new();
+    for _ in 0..3 {
+        let object = server.patch(&path, "json-patch", &patch).await.expect(200);
+        stored.push(object.pointer(lists).and_then(Value::as_array).map_or(0, Vec::len));
+    }
+    assert_eq!(stored, [1, 2, 0], "managedFields is left out of an object that is too large");
+}
