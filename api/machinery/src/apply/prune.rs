@@ -20,21 +20,24 @@ impl Kind<'_> {
             return;
         }
         let all = self.all_fields(merged);
-        let mut pruned = merged.clone();
-        self.remove(&mut pruned, &last);
         // Fields without an owner go with the item or map that contains them, but not those that other managers own.
-        owned.add(self.all_fields(&pruned));
+        owned.add(self.all_fields_without(merged, &last));
         let mut removed = all.clone();
         removed.subtract(&owned);
-        let mut pruned = merged.clone();
-        self.remove(&mut pruned, &removed);
+        let kept = self.all_fields_without(merged, &removed);
         let mut removed = all;
-        removed.subtract(&self.all_fields(&pruned));
+        removed.subtract(&kept);
         self.remove(merged, &removed.intersection(&last));
     }
 
     fn all_fields(&self, object: &Value) -> FieldSet {
         super::compare::all_fields(self.schema, self.root(), object).with_named_parents()
+    }
+
+    fn all_fields_without(&self, object: &Value, removed: &FieldSet) -> FieldSet {
+        let mut pruned = object.clone();
+        self.remove(&mut pruned, removed);
+        self.all_fields(&pruned)
     }
 
     /// Removes the fields of a set. Lists, maps and structs that become empty stay, as in Kubernetes 1.36.
