@@ -1,6 +1,7 @@
 //! Creates the folder, and defines the certificates of servers and clients.
 
 use super::issue::{self, Leaf};
+use super::read::{self, Facts};
 use super::{API_SERVICE_IP, AUTHORITY_LIFETIME, FRONT_PROXY_CA, Pair, Pki, Use};
 use crate::files;
 use anyhow::{Result, bail};
@@ -63,7 +64,10 @@ impl Pki {
             pki.write(FRONT_PROXY_CA, pair)?;
             pki.signer(FRONT_PROXY_CA)?;
         }
-        pki.write_shared(ca, signing_key)?;
+        // Agents take the last of several CAs for a new one, and renew their certificates until it has signed them.
+        let (public_key, mut certificates) = (issue::public_key(&ca.key)?, read::split(&ca.certificate));
+        certificates.sort_by_cached_key(|pem| Facts::of(pem).is_ok_and(|facts| facts.public_key == public_key));
+        pki.write_shared(&Pair { certificate: certificates.concat(), key: ca.key.clone() }, signing_key)?;
         Self::create(dir)
     }
 

@@ -203,3 +203,12 @@ fn certificates_are_signed_again_after_the_authorities_of_another_server_were_co
     own.renew_due().unwrap();
     assert!(own.accepts("store-ca", "b.store") && own.accepts("ca", "admin"));
 }
+
+#[test]
+fn the_signer_is_the_last_of_several_adopted_cas() {
+    let folder = tempfile::tempdir().unwrap();
+    let [own, other] = ["own", "other"].map(|name| issue::authority(name, AUTHORITY_LIFETIME).unwrap());
+    let ca = Pair { certificate: format!("{}{}", own.certificate, other.certificate), key: own.key.clone() };
+    let pki = Pki::adopt(&folder.path().join("pki"), &ca, &other.key, None).unwrap();
+    assert_eq!(pki.ca_certificate().unwrap(), other.certificate + &own.certificate);
+}
