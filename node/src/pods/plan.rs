@@ -18,6 +18,8 @@ pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 pub(crate) const EVICTED: &str = "Evicted";
 /// Grace period of a pod that exceeded its storage limits, as in the kubelet.
 pub(crate) const EVICTION_GRACE_SECONDS: i64 = 1;
+/// A pod with this many sandboxes gets no further one. Old ones stay while they have containers, and the runtime cannot list 500.
+const SANDBOXES_MAX: usize = 16;
 
 /// One action of a pod's worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +137,7 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         plan.actions.push(if observed.is_stopped() { Action::Finish } else { Action::StopPod });
         return plan;
     }
-    plan.failure = failure(pod, health, now);
+    plan.failure = failure(pod, health, now).or_else(|| too_many_sandboxes(pod, observed, health));
     if plan.failure.is_some() || is_terminal(pod) {
         if !observed.is_stopped() {
             plan.actions.push(Action::StopPod);
@@ -450,6 +452,16 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
         event: message,
         grace_seconds: None,
         is_disruption: false,
+    })
+}
+
+/// The failure of a pod that needs a new sandbox beyond [`SANDBOXES_MAX`]. Containers can end their own sandbox.
+fn too_many_sandboxes(pod: &Pod, observed: &Observed, health: &Health) -> Option<PodFailure> {
+    let is_at_limit = observed.sandboxes.len() >= SANDBOXES_MAX && observed.sandbox().is_none() && !is_terminal(pod);
+    (is_at_limit && !is_done(pod.spec.as_ref()?, observed, health)).then(|| {
+        let message = format!("The pod has {SANDBOXES_MAX} ended sandboxes, and gets no further one");
+        let reason = "TooManySandboxes".to_owned();
+        PodFailure { reason, event: message.clone(), message, grace_seconds: None, is_disruption: false }
     })
 }
 

@@ -94,6 +94,28 @@ fn check(spec: Value, sandbox: bool, containers: &str, expected: &str) {
     assert_eq!(describe(&plan.actions), expected, "{spec} with {containers:?}");
 }
 
+#[test]
+fn a_pod_that_needs_a_seventeenth_sandbox_fails() {
+    for (count, is_ready, containers, actions, fails) in [
+        (15, false, "", "sandbox#1", false),
+        (16, true, "", "start c#0", false),
+        (16, false, "c:0:exited=0", "", false),
+        (16, false, "", "", true),
+        (16, false, "c:0:running", "stop pod", true),
+    ] {
+        let mut observed = observed(true, containers);
+        observed.sandboxes = vec![SandboxStatus { ready: false, ..observed.sandboxes[0].clone() }; count];
+        observed.sandboxes[0].ready = is_ready;
+        let pod = pod(json!({"restartPolicy": "Never"}));
+        let plan = plan::plan(&pod, &observed, &Backoff::default(), &Health::default(), now());
+        assert_eq!(
+            (describe(&plan.actions).as_str(), plan.failure.is_some()),
+            (actions, fails),
+            "{count} {containers}"
+        );
+    }
+}
+
 // proves: KL-04
 #[test]
 fn a_pod_is_started_and_kept_running() {
