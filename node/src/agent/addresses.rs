@@ -1,6 +1,6 @@
 //! Reports the sandboxes of an earlier agent to the firewall. Those of deleted pods get no worker, but must stay isolated.
 
-use crate::pods::observed::Observed;
+use crate::pods::observed::{AllSandboxes, Observed};
 use crate::pods::worker::Shared;
 use crate::tasks;
 use api_client::Key;
@@ -35,7 +35,7 @@ async fn report(shared: Arc<Shared>) {
 /// The UID, key and addresses of each sandbox that is ready or has running containers.
 async fn list(runtime: &dyn Runtime) -> Result<Vec<(String, Key, Vec<IpAddr>)>, Error> {
     let mut found = Vec::new();
-    for mut sandbox in runtime.list_pod_sandboxes(None).await? {
+    for mut sandbox in AllSandboxes::read(runtime).await?.list {
         if !sandbox.ready {
             if Observed::read(runtime, &sandbox.uid).await?.running().all(|one| one.sandbox_id != sandbox.id) {
                 continue;

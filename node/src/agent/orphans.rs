@@ -6,6 +6,7 @@
 
 use crate::container_setup::storage::Folder;
 use crate::locks::Locks;
+use crate::pods::observed::AllSandboxes;
 use crate::pods::worker::Shared;
 use crate::tasks;
 use daemon::{OnError, Supervisor, TaskKind};
@@ -132,16 +133,17 @@ async fn search(shared: Arc<Shared>, mut wanted: watch::Receiver<bool>, sender: 
         return;
     }
     loop {
-        let sandboxes = loop {
-            match shared.runtime.list_pod_sandboxes(None).await {
+        let AllSandboxes { list: sandboxes, is_complete } = loop {
+            match AllSandboxes::read(shared.runtime.as_ref()).await {
                 Ok(sandboxes) => break sandboxes,
                 Err(error) => tracing::warn!(%error, "failed to list sandboxes; retrying"),
             }
             tokio::time::sleep(RETRY).await;
         };
         let folders = match &shared.setup {
-            Some(setup) => setup.folders().await,
-            None => Vec::new(),
+            // A folder must stay as long as a sandbox of its pod.
+            Some(setup) if is_complete => setup.folders().await,
+            _ => Vec::new(),
         };
         if sender.send(Found { sandboxes, folders }).await.is_err() {
             return;
@@ -318,6 +320,25 @@ pub(super) mod tests {
             tokio::time::sleep(Duration::from_secs(4)).await;
         }
         assert_eq!(runtime.inner.list_pod_sandboxes(None).await.unwrap(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn running_sandboxes_are_found_if_the_list_of_all_is_too_long() {
+        let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+        for uid in ["running", "stopped"] {
+            let config = SandboxConfig { uid: uid.to_owned(), ..SandboxConfig::default() };
+            let id = runtime.inner.run_pod_sandbox(&config).await.unwrap();
+            fs::create_dir_all(pod_folder(root.path(), uid)).unwrap();
+            if uid == "stopped" {
+                runtime.inner.stop_pod_sandbox(&id).await.unwrap();
+            }
+        }
+        runtime.inject("list_pod_sandboxes", Fault::TooLarge);
+        let mut orphans = Some(Orphans::new(&Arc::new(shared(root.path(), &runtime)), &supervisor));
+        orphans.iter().for_each(Orphans::find);
+        let (_, found) = tokio::time::timeout(SEARCH_PERIOD, found(&mut orphans)).await.expect("the search ends");
+        assert_eq!(Vec::from_iter(found.sandboxes.iter().map(|one| one.uid.as_str())), ["running"]);
+        assert!(found.folders.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 use super::stored;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self, Container, Pod, PodSpec};
-use node_cri::{ContainerState, ContainerStatus, Error, Runtime, SandboxStatus};
+use node_cri::{ContainerState, ContainerStatus, Error, ErrorKind, Runtime, SandboxStatus};
 use std::collections::BTreeSet;
 
 /// 128 and the number of SIGKILL.
@@ -91,6 +91,33 @@ impl Observed {
     /// True if no container is running and no sandbox is ready.
     pub fn is_stopped(&self) -> bool {
         self.running().next().is_none() && self.sandboxes.iter().all(|sandbox| !sandbox.ready)
+    }
+}
+
+/// The sandboxes of all pods of the node.
+pub(crate) struct AllSandboxes {
+    pub(crate) list: Vec<SandboxStatus>,
+    /// False if the list of all is too long for the runtime. `list` then has only those that are ready or have running containers.
+    pub(crate) is_complete: bool,
+}
+
+impl AllSandboxes {
+    pub(crate) async fn read(runtime: &dyn Runtime) -> Result<Self, Error> {
+        match runtime.list_pod_sandboxes(None).await {
+            Err(error) if error.kind == ErrorKind::TooLarge => {}
+            listed => return listed.map(|list| Self { list, is_complete: true }),
+        }
+        let mut ids = BTreeSet::from_iter(runtime.ready_sandboxes().await?);
+        let observed = Observed { containers: runtime.list_containers(None).await?, ..Observed::default() };
+        ids.extend(observed.running().map(|container| container.sandbox_id.clone()));
+        let mut list = Vec::new();
+        for id in ids {
+            match runtime.pod_sandbox_status(&id).await {
+                Err(error) if error.is_not_found() => {}
+                status => list.push(status?),
+            }
+        }
+        Ok(Self { list, is_complete: false })
     }
 }
 

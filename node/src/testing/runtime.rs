@@ -24,6 +24,8 @@ pub(crate) enum Fault {
     Unavailable,
     /// Each call fails as at the namespace's limit for containers.
     NamespaceFull,
+    /// Each call fails as if its response were too long.
+    TooLarge,
     /// Only the next call.
     Panics,
 }
@@ -127,6 +129,7 @@ impl FaultyRuntime {
             Some((_, Fault::Fails | Fault::KeepsFailing)) => Err(Error::new(ErrorKind::Other, "on purpose")),
             Some((_, Fault::Unavailable)) => Err(Error::new(ErrorKind::Unavailable, "on purpose")),
             Some((_, Fault::NamespaceFull)) => Err(Error::new(ErrorKind::NamespaceFull, "on purpose")),
+            Some((_, Fault::TooLarge)) => Err(Error::new(ErrorKind::TooLarge, "on purpose")),
             Some((_, Fault::Panics)) => panic!("{call}: on purpose"),
         }
     }
@@ -166,6 +169,11 @@ impl Runtime for FaultyRuntime {
     async fn pod_sandbox_status(&self, id: &str) -> Result<SandboxStatus> {
         self.before("pod_sandbox_status").await?;
         self.inner.pod_sandbox_status(id).await.map(|sandbox| self.with_extra_ip(sandbox))
+    }
+
+    async fn ready_sandboxes(&self) -> Result<Vec<String>> {
+        self.before("ready_sandboxes").await?;
+        self.inner.ready_sandboxes().await
     }
 
     async fn list_pod_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<SandboxStatus>> {
