@@ -1,6 +1,5 @@
 //! Mounts memory file systems, and removes the folders of pods with everything that is mounted below them.
 
-use super::fail_if_abandoned;
 use crate::files::{by_descriptor, tree};
 use crate::tasks::blocking;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, stat, statvfs};
@@ -13,7 +12,6 @@ use std::io;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use tokio::sync::{Semaphore, oneshot};
-use tokio_util::sync::CancellationToken;
 
 /// The kernel's list of mounts. `mountinfo` also has the source folder of each bind mount, and a container can move the folder of a
 /// `subPath` to a path of any length.
@@ -112,17 +110,28 @@ pub(crate) async fn is_mounted_async(path: &Path) -> io::Result<bool> {
 /// # Errors
 /// A mount remains, in which case nothing is removed, or a file cannot be removed.
 pub fn remove(folder: &Path) -> io::Result<()> {
-    remove_each(&[folder.to_owned()], &CancellationToken::new())
-}
-
-/// As [`remove`] for each path, without a search of the kernel's list for each. No path may be below another one.
-pub(crate) fn remove_each(paths: &[PathBuf], abandoned: &CancellationToken) -> io::Result<()> {
-    let paths: BTreeSet<_> = paths.iter().filter(|path| !is_missing(path)).map(|path| as_listed(path)).collect();
-    if paths.is_empty() {
+    if is_missing(folder) {
         return Ok(());
     }
-    unmount_each(&paths, abandoned)?;
-    paths.iter().try_for_each(|path| fail_if_abandoned(abandoned).and_then(|()| tree::remove(path)))
+    let folder = &as_listed(folder);
+    unmount_all(folder)?;
+    tree::remove(folder)
+}
+
+/// As [`remove`] for the bind mount of a `subPath`, but normally without the kernel's list of mounts: a pod can have thousands of
+/// these, and each makes the list longer. Can wait for an NFS server.
+pub(crate) fn remove_bind(point: &Path) -> io::Result<()> {
+    // See `unmount_all` for the flags.
+    let is_unmounted = look_up(point) == Err(Errno::XDEV)
+        && mount_change(point, MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC).is_ok()
+        && unmount(point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok();
+    if is_unmounted {
+        if fs::remove_dir(point).or_else(|_| fs::remove_file(point)).is_ok() {
+            return Ok(());
+        }
+        unmount_copies(&as_listed(point))?;
+    }
+    remove(point)
 }
 
 /// As [`remove`], with a separate thread for the unmounts. Even with `DETACH`, the last unmount of an NFS volume can wait for its
@@ -154,13 +163,9 @@ pub(crate) async fn remove_async(folder: PathBuf) -> io::Result<()> {
 /// # Errors
 /// A mount remains.
 pub fn unmount_all(folder: &Path) -> io::Result<()> {
-    unmount_each(&[as_listed(folder)].into(), &CancellationToken::new())
-}
-
-/// Stops when `abandoned` is cancelled, because a later attempt may have mounted something on these paths again.
-fn unmount_each(paths: &BTreeSet<PathBuf>, abandoned: &CancellationToken) -> io::Result<()> {
+    let folder = &as_listed(folder);
     let list = fs::read(MOUNTS)?;
-    let (mut left, on_nfs) = (below_any(&list, paths, b""), BTreeSet::from_iter(below_any(&list, paths, b"nfs")));
+    let (mut left, on_nfs) = (below(&list, folder), BTreeSet::from_iter(below_with_type(&list, folder, b"nfs")));
     drop(list);
     // A mount can cover others: repeat until none is left, but not more often than there were mounts.
     for _ in 0..=left.len() {
@@ -169,7 +174,6 @@ fn unmount_each(paths: &BTreeSet<PathBuf>, abandoned: &CancellationToken) -> io:
         left.sort();
         let mut rest = left.as_slice();
         while let Some(path) = rest.first() {
-            fail_if_abandoned(abandoned)?;
             let count = rest.iter().take_while(|other| other.starts_with(path)).count();
             rest = &rest[count..];
             // A bind mount gets copies of later mounts in its source, and their unmount would propagate back to the originals.
@@ -183,7 +187,7 @@ fn unmount_each(paths: &BTreeSet<PathBuf>, abandoned: &CancellationToken) -> io:
                 unmount_copies(path)?;
             }
         }
-        left = below_any(&fs::read(MOUNTS)?, paths, b"");
+        left = below(&fs::read(MOUNTS)?, folder);
         if left.is_empty() {
             break;
         }
@@ -199,7 +203,7 @@ fn unmount_each(paths: &BTreeSet<PathBuf>, abandoned: &CancellationToken) -> io:
 fn unmount_copies(point: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (point.parent(), point.file_name()) else { return Ok(()) };
     let (list, root) = (fs::read(MOUNTS)?, Path::new("/"));
-    let (mut candidates, on_nfs) = (below(&list, root), below_any(&list, &[root.to_owned()].into(), b"nfs"));
+    let (mut candidates, on_nfs) = (below(&list, root), below_with_type(&list, root, b"nfs"));
     let tail = Path::new(parent.file_name().unwrap_or_default()).join(name);
     candidates.retain(|other| other.ends_with(&tail) && !on_nfs.iter().any(|nfs| other.starts_with(nfs)));
     let own = stat(parent)?;
@@ -242,21 +246,17 @@ fn as_listed(path: &Path) -> PathBuf {
 /// The mount points at and below a folder, from the kernel's list. The list need not be UTF-8: it contains the names of
 /// folders on NFS servers.
 fn below(list: &[u8], folder: &Path) -> Vec<PathBuf> {
-    below_any(list, &[folder.to_owned()].into(), b"")
+    below_with_type(list, folder, b"")
 }
 
-/// As [`below`], for several folders of which none is below another, and for the file systems whose type begins with `prefix`.
-fn below_any(list: &[u8], folders: &BTreeSet<PathBuf>, prefix: &[u8]) -> Vec<PathBuf> {
+/// As [`below`], for the file systems whose type begins with `prefix`.
+fn below_with_type(list: &[u8], folder: &Path, prefix: &[u8]) -> Vec<PathBuf> {
     let points = list.split(|byte| *byte == b'\n').filter_map(|line| {
         let mut fields = line.split(|byte| *byte == b' ');
         let point = fields.nth(1)?;
         fields.next()?.starts_with(prefix).then(|| unescape(point))
     });
-    // Paths are ordered by their components, so only the last folder before a point can contain it.
-    let is_below = |point: &PathBuf| {
-        folders.range::<PathBuf, _>(..=point).next_back().is_some_and(|folder| point.starts_with(folder))
-    };
-    points.filter(is_below).collect()
+    points.filter(|point| point.starts_with(folder)).collect()
 }
 
 /// Decodes a path from the kernel's list, in which spaces and some other characters are written as three octal digits.
@@ -291,14 +291,25 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_are_found_below_each_of_several_folders() {
-        let list =
-            ["/", "/a/1", "/a/1/x", "/a/1-b", "/a/10", "/a/2", "/b/0/y"].map(|point| format!("x {point} x rw 0 0\n"));
-        let folders = ["/a/1", "/a/1-a", "/a/10", "/b/0"].map(PathBuf::from).into();
-        assert_eq!(
-            below_any(list.concat().as_bytes(), &folders, b""),
-            ["/a/1", "/a/1/x", "/a/10", "/b/0/y"].map(PathBuf::from)
-        );
+    fn a_bind_mount_is_removed_without_reading_the_list_of_mounts() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: mounts need root");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let [source, point, file, file_point] =
+            ["source", "point", "source/file", "file"].map(|name| folder.path().join(name));
+        [&source, &point].into_iter().try_for_each(fs::create_dir).unwrap();
+        [&file, &file_point].into_iter().try_for_each(|path| fs::write(path, "kept")).unwrap();
+        rustix::mount::mount_bind(&source, &point).unwrap();
+        rustix::mount::mount_bind(&file, &file_point).unwrap();
+        let read_bytes = || -> usize {
+            let text = fs::read_to_string("/proc/thread-self/io").unwrap();
+            text.split_whitespace().nth(1).unwrap().parse().unwrap()
+        };
+        let before = read_bytes();
+        [&point, &file_point].into_iter().try_for_each(|path| remove_bind(path)).unwrap();
+        assert!(read_bytes() - before < fs::read(MOUNTS).unwrap().len());
+        assert_eq!([&point, &file_point, &file].map(|path| path.exists()), [false, false, true]);
     }
 
     #[test]
@@ -439,6 +450,11 @@ mod tests {
         if !rustix::process::geteuid().is_root() {
             return eprintln!("skipped: mounts need root");
         }
+        check_removal_from_shared_bind_mount(remove);
+        check_removal_from_shared_bind_mount(|pod| remove_bind(&pod.join("volume")));
+    }
+
+    fn check_removal_from_shared_bind_mount(remove: impl Fn(&Path) -> io::Result<()>) {
         let root = tempfile::tempdir().unwrap();
         let at = |path: &str| root.path().join(path);
         memory(root.path(), 0o700, None, None).unwrap();

@@ -29,7 +29,6 @@ pub(crate) async fn mounts(
 ) -> Result<Vec<Mount>, String> {
     let (mut list, mut generated) = (Vec::new(), BTreeSet::new());
     let (folder, volumes) = (pod_folder(root, uid(pod)), volumes_by_name(pod));
-    remove_sub_paths(&folder, pod, container).await?;
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         // A container can have thousands of mounts, and looking up the folder of each does not yield.
         tokio::task::coop::consume_budget().await;
@@ -46,7 +45,8 @@ pub(crate) async fn mounts(
             let (reference, sub_path) = (source.reference.clone().unwrap_or_default(), part.unwrap_or_default());
             (host, image) = (PathBuf::new(), Some(MountedImage { id, reference, sub_path }));
         } else if let Some(part) = part {
-            let target = sub_path_target(&folder, container, mount, index);
+            let target = folder.join(SUB_PATHS).join(&mount.name);
+            let target = target.join(&container.name).join(index.to_string());
             // Only the log has the cause: the pod's user must not learn which files exist on the host.
             let failed = |step: &str, error: &dyn std::fmt::Display| {
                 let failed =
@@ -57,6 +57,8 @@ pub(crate) async fn mounts(
             let is_host_path = volume.host_path.is_some();
             let (folder, volume, bound) = (folder.clone(), host.clone(), target.clone());
             let prepared = in_volumes(pod, true, move |abandoned| {
+                // Remove the mount of the previous container: the volume may have another file at this path by now.
+                mounts::remove_bind(&bound)?;
                 let part = is_host_path.then(|| sub_path::without_links(&volume, &part)).flatten().unwrap_or(part);
                 let part = sub_path::open(&folder, &volume, &part, content, &abandoned);
                 fail_if_abandoned(&abandoned)?;
@@ -89,26 +91,6 @@ pub(crate) async fn mounts(
     });
     created.await.map_err(|error| error.to_string())?;
     Ok(list)
-}
-
-/// Removes the subPaths of the previous container: their volumes may have other files at these paths by now.
-async fn remove_sub_paths(pod_folder: &Path, pod: &Pod, container: &Container) -> Result<(), String> {
-    let all = container.volume_mounts.iter().flatten().enumerate();
-    let with_sub_path = all.filter(|(_, mount)| mount.sub_path.is_some() || mount.sub_path_expr.is_some());
-    let targets: Vec<_> =
-        with_sub_path.map(|(index, mount)| sub_path_target(pod_folder, container, mount, index)).collect();
-    if targets.is_empty() {
-        return Ok(());
-    }
-    in_volumes(pod, true, move |abandoned| mounts::remove_each(&targets, &abandoned)).await.map_err(|error| {
-        let failed = format!("failed to remove the previous subPaths of container {:?}", container.name);
-        tracing::warn!(pod = pod.metadata.name, %error, "{failed}");
-        failed
-    })
-}
-
-fn sub_path_target(pod_folder: &Path, container: &Container, mount: &VolumeMount, index: usize) -> PathBuf {
-    pod_folder.join(SUB_PATHS).join(&mount.name).join(&container.name).join(index.to_string())
 }
 
 /// Makes a path in a container absolute; the kubelet accepts relative ones, too.
@@ -180,22 +162,6 @@ mod tests {
                 "/c /srv true HostToContainer",
             ]
         );
-    }
-
-    #[tokio::test]
-    async fn the_previous_sub_paths_are_removed_together_before_the_first_is_prepared() {
-        let root = tempfile::tempdir().unwrap();
-        let pod = pod(
-            json!([{"name": "e", "emptyDir": {}}]),
-            json!([{"name": "e", "mountPath": "/a", "subPathExpr": "$(A)"}, {"name": "e", "mountPath": "/b", "subPath": "b"}]),
-        );
-        let container = &pod.spec.as_ref().unwrap().containers[0];
-        let volume = pod_folder(root.path(), "u1").join(SUB_PATHS).join("e");
-        let targets = [(&*container.name, "0"), (&*container.name, "1"), ("other", "0")]
-            .map(|(name, index)| volume.join(name).join(index));
-        targets.iter().try_for_each(fs::create_dir_all).unwrap();
-        assert_eq!(mounts(root.path(), &pod, container, |_| None).await.unwrap_err(), "missing value for A");
-        assert_eq!(targets.map(|target| target.exists()), [false, false, true]);
     }
 
     #[test]
