@@ -1,13 +1,13 @@
 //! GET of one object, of its status or of its scale.
 
-use super::negotiate::{Encoding, View};
+use super::negotiate::Encoding;
 use super::watch::of_watch;
 use super::{Call, protobuf};
 use crate::http::Body;
 use crate::registry::{Object, subresource};
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
-use api_storage::{Predicate, ReadRevision};
+use api_storage::{Predicate, ReadRevision, Stored};
 
 impl Call<'_> {
     pub(super) async fn get(&self) -> Result<Response<Body>, Status> {
@@ -27,19 +27,25 @@ impl Call<'_> {
         }
         let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
-        let is_converted = output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty();
         let needs_encoding = output.encoding == Encoding::Protobuf && !protobuf::is_encoded(self.shown, &stored);
-        if is_scale || is_converted || needs_encoding || self.form.is_some() {
+        if is_scale || self.is_converted(output) || needs_encoding || self.form.is_some() {
             self.registry().wait_to_parse(&self.cx.user, &stored).await;
         }
         if is_scale {
-            let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
-            if subresource::lacks_replicas(self.kind, &object) {
-                let [path, _] = self.kind.strategy.replicas_paths();
-                return Err(Status::internal_error(format!("the spec replicas field {path:?} does not exist")));
-            }
-            return self.object(StatusCode::OK, &Object::Unstored(subresource::scale_of(self.kind, &object)));
+            return self
+                .registry()
+                .convert(&self.cx.user, stored.json_bytes_max(), || self.stored_scale(&stored))
+                .await;
         }
-        self.object(StatusCode::OK, &Object::Stored(stored))
+        self.converted_object(StatusCode::OK, &Object::Stored(stored)).await
+    }
+
+    fn stored_scale(&self, stored: &Stored) -> Result<Response<Body>, Status> {
+        let object = stored.decode().map_err(|error| self.kind.status(&error, self.name()))?;
+        if subresource::lacks_replicas(self.kind, &object) {
+            let [path, _] = self.kind.strategy.replicas_paths();
+            return Err(Status::internal_error(format!("the spec replicas field {path:?} does not exist")));
+        }
+        self.object(StatusCode::OK, &Object::Unstored(subresource::scale_of(self.kind, &object)))
     }
 }

@@ -53,4 +53,12 @@ impl Pace {
         }
         consume_budget().await;
     }
+
+    /// See [`Registry::convert`].
+    pub(super) async fn convert<T>(&self, item: &Stored, work: impl FnOnce() -> T) -> T {
+        match &self.turns {
+            Some((registry, user)) => registry.convert(user, item.json_bytes_max(), work).await,
+            None => work(),
+        }
+    }
 }

@@ -24,6 +24,23 @@ impl Call<'_> {
         self.object(code, &written.object)
     }
 
+    /// True if the response is more than the stored JSON or its protobuf form.
+    pub(super) fn is_converted(&self, output: Output) -> bool {
+        output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty()
+    }
+
+    /// As [`Self::object`], in the slow lane if necessary. Creates and updates need no lane, because write threads limit them.
+    pub(super) async fn converted_object(&self, code: StatusCode, object: &Object) -> Result<Response<Body>, Status> {
+        if !self.is_converted(self.output()?) {
+            return self.object(code, object);
+        }
+        let bytes = match object {
+            Object::Stored(stored) => stored.json_bytes_max(),
+            Object::Unstored(value) => api_machinery::value::encoded_bytes(value),
+        };
+        self.registry().convert(&self.cx.user, bytes, || self.object(code, object)).await
+    }
+
     /// One object in the media type and view that the client accepts.
     pub(super) fn object(&self, code: StatusCode, object: &Object) -> Result<Response<Body>, Status> {
         let output = self.output()?;

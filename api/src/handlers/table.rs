@@ -87,7 +87,8 @@ impl Rows<'_> {
             }
             let item = &page.items[at];
             pace.before(item, out.len()).await;
-            self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out)?;
+            pace.convert(item, || self.marked_row(&Object::Stored(item.clone()), default == Some(at), &mut out))
+                .await?;
         }
         table::write_tail(&mut out);
         Ok(out)

@@ -19,6 +19,8 @@ use tokio::sync::{Mutex, MutexGuard};
 pub(crate) const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 /// A write whose body or stored object needs more memory than this when decoded (about 800 maps) waits for a turn of its user.
 pub(crate) const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
+/// Longer stored objects are converted to rows, scales and YAML in the lane. A selector of a megabyte takes 0.1 s as text.
+const BRIEF_CONVERSION_BYTES_MAX: usize = 256 * 1024;
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;
 
@@ -89,6 +91,15 @@ impl Registry {
             // Boxed, because it would enlarge the futures of all requests.
             Box::pin(self.wait_for_turn(user)).await;
         }
+    }
+
+    /// Runs `work`, which converts an object of this length for a response, in the lane if the object is very large.
+    pub(crate) async fn convert<T>(&self, user: &UserInfo, bytes: usize, work: impl FnOnce() -> T) -> T {
+        if bytes <= BRIEF_CONVERSION_BYTES_MAX {
+            return work();
+        }
+        // Boxed, because it would enlarge the futures of all requests.
+        Box::pin(self.lane.run_for(user.owner(), work)).await
     }
 
     /// Decodes an object that a request only consults, such as the Node of a pod, after [`Self::wait_to_parse`].

@@ -455,6 +455,38 @@ async fn the_requests_of_a_user_parse_large_objects_in_turns() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_very_large_objects_are_converted_in_the_slow_lane() {
+    let (server, path) = (Server::start().await, "/apis/apps/v1/namespaces/default/deployments");
+    for (name, bytes) in [("small", 1), ("large", 300_000)] {
+        let mut object = super::deployment(name);
+        object["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["x".repeat(bytes)]);
+        server.post(path, &object).await.expect(201);
+    }
+    let (json, table) = ("application/json", "application/json;as=Table;g=meta.k8s.io;v=v1");
+    let _slots = server.handlers.registry().lane().fill();
+    for (rest, accept, waits) in [
+        ("/small", table, false),
+        ("/small/scale", json, false),
+        ("/large", json, false),
+        ("/large", table, true),
+        ("/large", "application/yaml", true),
+        ("/large/scale", json, true),
+        ("", table, true),
+    ] {
+        // The paused clock advances only when the request cannot go on.
+        let reply = tokio::time::timeout(Duration::from_secs(1), server.get_as(&format!("{path}{rest}"), accept)).await;
+        assert_eq!(reply.is_err(), waits, "{rest} {accept}");
+    }
+    let orphan = format!("{path}/large?dryRun=All&propagationPolicy=Orphan");
+    for (accept, waits) in [(json, false), (table, true)] {
+        let headers = [("accept", accept)];
+        let reply =
+            tokio::time::timeout(Duration::from_secs(1), server.send(Method::DELETE, &orphan, &headers, "")).await;
+        assert_eq!(reply.is_err(), waits, "{accept}");
+    }
+}
+
 #[tokio::test]
 async fn watches_of_metadata_in_protobuf_start_in_turns() {
     const REQUESTS: usize = 25;
