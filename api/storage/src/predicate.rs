@@ -55,6 +55,10 @@ impl Predicate {
         self.labels.is_none() && self.fields.is_none() && self.namespace.is_none() && self.derived.is_none()
     }
 
+    pub(crate) fn has_labels(&self) -> bool {
+        self.labels.is_some()
+    }
+
     /// Number of conditions, which is the cost of matching an object.
     pub fn conditions(&self) -> usize {
         self.selector_conditions() + if self.derived.is_some() { DERIVED_CONDITIONS } else { 0 }

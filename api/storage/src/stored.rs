@@ -148,6 +148,12 @@ impl Stored {
         labels.find_indexed(index, key)
     }
 
+    /// Number of labels that the next call of [`Self::label`] puts into an index.
+    pub(crate) fn unindexed_labels(&self) -> usize {
+        let count = self.layout.labels(&self.envelope).len();
+        if count > LABELS_SCANNED_MAX && self.label_index.get().is_none() { count } else { 0 }
+    }
+
     pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
         self.layout.labels(&self.envelope)
     }

@@ -164,6 +164,25 @@ async fn a_list_from_the_store_yields_for_each_object_with_many_labels() {
     assert!(list.await.expect("a list").items.is_empty());
 }
 
+#[tokio::test]
+async fn a_list_from_the_cache_yields_while_it_indexes_labels() {
+    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+    let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false));
+    let labels: serde_json::Value = (0..list::TURN_OBJECTS).map(|number| (format!("l{number}"), "")).collect();
+    let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a", "labels": labels}});
+    nodes.create(None, "a", NewObject { value: &value, fields: Fields::new() }, None).await.expect("created");
+    nodes.list(ListOptions::default()).await.expect("the cache has the object");
+    for is_first in [true, false] {
+        let predicate = Predicate::labels(LabelSelector::parse("x").expect("valid"));
+        let options = ListOptions { predicate, revision: ListRevision::Any, ..Default::default() };
+        let mut list = std::pin::pin!(nodes.list(options));
+        assert_eq!(futures::poll!(&mut list).is_pending(), is_first);
+        if is_first {
+            list.await.expect("a list");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_watch_of_the_history_waits_for_a_turn_to_read_many_labels() {
     let (nodes, predicate) = nodes_with_many_labels().await;
