@@ -61,19 +61,22 @@ async fn reconcile(client: &Client, name: &str, deletion_times: &DeletionTimes) 
     if !is_terminating(&namespace.metadata) || !namespace.spec.as_ref().is_some_and(has_our_finalizer) {
         return Ok(Next::Wait);
     }
+    let began_at = Instant::now();
     let findings = empty::empty(client, &namespace).await;
     empty::report(client, &namespace, &findings).await?;
     // If the informer has not shown this namespace yet, its event will queue the key again.
-    let Some(age) = deletion_times.lock().get(uid(&namespace.metadata)).map(Instant::elapsed) else {
+    let Some(deleted_at) = deletion_times.lock().get(uid(&namespace.metadata)).copied() else {
         return Ok(Next::Wait);
     };
+    let age = deleted_at.elapsed();
     if !findings.is_empty() {
         return Ok(Next::After((age / 10).clamp(RETRY_MIN, RETRY_MAX)));
     }
-    match GRACE_PERIOD.checked_sub(age).filter(|left| !left.is_zero()) {
-        Some(left) => Ok(Next::After(left)),
-        None => empty::finalize(client, &namespace).await.map(|()| Next::Wait),
+    // Objects can have been created in the kinds that this attempt listed during the grace period.
+    if began_at < deleted_at + GRACE_PERIOD {
+        return Ok(Next::After(GRACE_PERIOD.saturating_sub(age)));
     }
+    empty::finalize(client, &namespace).await.map(|()| Next::Wait)
 }
 
 fn has_our_finalizer(spec: &NamespaceSpec) -> bool {
@@ -154,6 +157,17 @@ mod tests {
         assert_eq!(reconcile(&client, "a", &deletion_times).await.unwrap(), Next::Wait);
         assert_eq!(server.get(NAMESPACE), None);
         assert_eq!(server.get("/api/v1/namespaces/a/configmaps/late"), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_began_in_the_grace_period_does_not_remove_the_namespace() {
+        let (server, deletion_times) = (server("u", true), deletion_times("u"));
+        let (client, _) = crate::testing::slow_client(&server);
+        tokio::time::advance(GRACE_PERIOD - Duration::from_secs(2)).await;
+        let next = reconcile(&client, "a", &deletion_times).await.unwrap();
+        assert_eq!((next, server.get(NAMESPACE).is_some()), (Next::After(Duration::ZERO), true));
+        reconcile(&client, "a", &deletion_times).await.unwrap();
+        assert_eq!(server.get(NAMESPACE), None);
     }
 
     #[tokio::test(start_paused = true)]
