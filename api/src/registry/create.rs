@@ -233,6 +233,8 @@ impl Registry {
         drop(storable);
         for _ in 0..CHARGES_MAX {
             let mut charges = admission::charge(self, kind, cx, object, None).await?;
+            // The namespace may have been emptied while this request waited for webhooks, quotas or the slow lane.
+            admission::check_namespace(self, kind, cx, name).await?;
             // The repair loop may have released the claims of a late write.
             cx.deadline.check()?;
             if is_easy_to_restore {

@@ -151,3 +151,21 @@ async fn defaults_count_toward_the_memory_before_the_pod_waits_for_another_turn(
     drop(slots.split(1));
     tokio::time::timeout(Duration::from_secs(1), slow).await.expect("one turn is enough").expect(429);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_create_is_rejected_if_its_namespace_is_deleted_while_it_waits() {
+    let (server, namespace) = (Server::start().await, "/api/v1/namespaces/a");
+    server.post("/api/v1/namespaces", &json!({"metadata": {"name": "a"}})).await.expect(201);
+    server.post(&format!("{namespace}/serviceaccounts"), &json!({"metadata": {"name": "default"}})).await.expect(201);
+    let large = json!({"metadata": {"name": "r", "annotations": {"a": "x".repeat(200_000)}}, "spec": {"limits": []}});
+    server.post(&format!("{namespace}/limitranges"), &large).await.expect(201);
+    let (pods, body) = (format!("{namespace}/pods"), pod("p"));
+    let slots = server.handlers.registry().lane().fill();
+    let mut waiting = Box::pin(server.post(&pods, &body));
+    // The paused clock advances only when the request cannot go on.
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    server.delete(namespace).await.expect(200);
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    drop(slots);
+    assert_eq!(waiting.await.expect(403)["details"]["causes"][0]["reason"], "NamespaceTerminating");
+}
