@@ -183,9 +183,12 @@ impl Controller {
             let (mut used, mut listed) = (Amounts::new(), 0);
             let request = collection.list(&ListParams::default().limit(1)).map_err(Error::BuildRequest)?;
             let page = lists::for_each(&self.client, request, |_: IgnoredAny| listed += 1).await?;
-            let rest = page.remaining_item_count.and_then(|rest| usize::try_from(rest).ok()).unwrap_or(0);
-            plan::add_number(quota, resource, listed + rest, &mut used);
-            return Ok(used);
+            let is_last = page.continue_.is_none_or(|token| token.is_empty());
+            // An extension API server need not report the rest. Its objects are then counted below.
+            if let Some(rest) = page.remaining_item_count.or(is_last.then_some(0)) {
+                plan::add_number(quota, resource, listed + usize::try_from(rest).unwrap_or(0), &mut used);
+                return Ok(used);
+            }
         }
         let (mut sum, mut params) = (plan::Sum::new(quota, resource), ListParams::default().limit(PAGE_OBJECTS));
         loop {

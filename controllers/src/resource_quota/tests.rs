@@ -20,8 +20,12 @@ fn quota(hard: Value, status: Value) -> Value {
 }
 
 async fn controller(server: &Server) -> Arc<Controller> {
-    let context = testing::context(&server.client());
-    let controller = Controller::new(server.client(), context.informers, context.supervisor);
+    controller_with(server.client()).await
+}
+
+async fn controller_with(client: kube::Client) -> Arc<Controller> {
+    let context = testing::context(&client);
+    let controller = Controller::new(client, context.informers, context.supervisor);
     let kind = |kind: &str, plural: &str| Kind {
         resource: ApiResource {
             group: String::new(),
@@ -196,4 +200,25 @@ fn a_handler_reads_only_a_part_of_a_large_quota() {
     assert!(may_count(1, "pods"));
     assert!(!may_count(100, "services"));
     assert!(may_count(101, "services"));
+}
+
+#[tokio::test]
+async fn objects_are_counted_if_their_server_does_not_report_the_rest_of_a_list() {
+    let server = Server::with([(QUOTA, quota(json!({"count/services": "5"}), json!({})))]);
+    for name in ["x", "y", "z"] {
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {}});
+        server.put(format!("/api/v1/namespaces/a/services/{name}").as_str(), service);
+    }
+    let page = json!({"metadata": {"continue": "more"}, "items": [{}]});
+    let paging = Server::with([("/page", page)]);
+    let (own, paging) = (server.service(), paging.service());
+    let service = tower::service_fn(move |mut request: http::Request<kube::client::Body>| {
+        let is_first_only = request.uri().query().is_some_and(|query| query.ends_with("limit=1"));
+        if is_first_only {
+            *request.uri_mut() = http::Uri::from_static("/page");
+        }
+        tower::ServiceExt::oneshot(if is_first_only { paging.clone() } else { own.clone() }, request)
+    });
+    controller_with(kube::Client::new(service, "default")).await.work(&Key::new("a", "q")).await.unwrap();
+    assert_eq!(server.get(QUOTA).unwrap()["status"]["used"]["count/services"], "3");
 }
