@@ -171,6 +171,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_deletion_that_is_rejected_with_404_keeps_the_namespace() {
+        let (server, deletion_times) = (server("u", true), deletion_times("u"));
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |method, _| {
+            own.fail_requests((method == "DELETE").then_some(404))
+        });
+        tokio::time::advance(GRACE_PERIOD).await;
+        assert_eq!(reconcile(&client, "a", &deletion_times).await.unwrap(), Next::After(RETRY_MIN));
+        assert_eq!(finalizers(&server), json!(["kubernetes"]));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn objects_of_a_kind_without_deletecollection_are_deleted_one_by_one() {
         let server = server("u", true);
         let mut core = server.get("/api").unwrap();

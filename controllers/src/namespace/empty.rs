@@ -74,11 +74,8 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
         let request = collection
             .delete_collection(&DeleteParams::background(), &ListParams::default())
             .map_err(Error::BuildRequest)?;
-        // The response contains all deleted objects.
-        match lists::for_each(client, request, |_: IgnoredAny| ()).await {
-            Err(Error::Api(status)) if status.code == 404 => return Ok(()),
-            outcome => drop(outcome?),
-        }
+        // The response contains all deleted objects. A 404 is a failure, too: a webhook can reject a deletion with any code.
+        lists::for_each(client, request, |_: IgnoredAny| ()).await?;
     } else if !delete_each(&api).await? {
         return Ok(());
     }
