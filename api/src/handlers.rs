@@ -354,7 +354,7 @@ impl Call<'_> {
             subresource: Some(self.cx.info.subresource()).filter(|name| !name.is_empty()),
             dry_run,
             request: Some(self.cx),
-            deadline: Deadline::start(&self.cx.info),
+            deadline: Deadline::of_write(self.cx),
             manager: FieldManager {
                 name: self.manager.get_or_init(|| self.read_manager()),
                 api_version: self.form.map(|_| self.shown.api_version.as_str()),

@@ -1,6 +1,7 @@
 //! Determines the deadline of a request. Long-running requests, such as watches, have none here.
 
 use crate::filters::request_info::RequestInfo;
+use crate::http::context::RequestContext;
 use crate::http::{Body, respond};
 use crate::metrics;
 use ::http::Response;
@@ -20,10 +21,10 @@ impl Deadline {
     /// For writes of the server itself.
     pub const NONE: Self = Self(None);
 
-    /// The deadline of a write that begins now.
-    pub(crate) fn start(info: &RequestInfo) -> Self {
-        let limit = of(info).ok().flatten().unwrap_or(Duration::from_secs(REQUEST_SECONDS_MAX));
-        Self(Some(Instant::now() + limit))
+    /// The deadline of a write. The time for its body and in queues counts, too.
+    pub(crate) fn of_write(cx: &RequestContext) -> Self {
+        let limit = of(&cx.info).ok().flatten().unwrap_or(Duration::from_secs(REQUEST_SECONDS_MAX));
+        Self(Some(cx.began_at + limit))
     }
 
     pub(crate) fn time_left(self) -> Duration {
@@ -74,6 +75,14 @@ pub(crate) fn timed_out() -> Status {
 mod tests {
     use super::*;
     use ::http::Method;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_of_a_write_includes_the_time_before_its_handler() {
+        let info = RequestInfo::from_parts(&Method::POST, "/api/v1/nodes", "timeout=5s").expect("good");
+        let cx = RequestContext::new(info, crate::auth::UserInfo::anonymous().into());
+        tokio::time::advance(Duration::from_secs(3)).await;
+        assert_eq!(Deadline::of_write(&cx).time_left(), Duration::from_secs(2));
+    }
 
     // proves: OP-02
     #[test]

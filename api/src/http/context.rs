@@ -26,6 +26,8 @@ pub struct RequestContext {
     pub info: RequestInfo,
     /// The user after impersonation.
     pub user: Arc<UserInfo>,
+    /// The time at which the request was authenticated. Its deadline counts from here.
+    pub(crate) began_at: tokio::time::Instant,
     /// The address of the client.
     pub(crate) address: Option<std::net::IpAddr>,
     /// `None` for clients in this process.
@@ -55,6 +57,7 @@ impl RequestContext {
         Self {
             info,
             user,
+            began_at: tokio::time::Instant::now(),
             address: None,
             connection: None,
             audit: None,
