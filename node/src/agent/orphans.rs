@@ -141,14 +141,34 @@ async fn search(shared: Arc<Shared>, mut wanted: watch::Receiver<bool>, sender: 
             tokio::time::sleep(RETRY).await;
         };
         let folders = match &shared.setup {
-            // A folder must stay as long as a sandbox of its pod.
-            Some(setup) if is_complete => setup.folders().await,
-            _ => Vec::new(),
+            Some(setup) => setup.folders().await,
+            None => Vec::new(),
         };
-        if sender.send(Found { sandboxes, folders }).await.is_err() {
+        let mut found = Found { sandboxes, folders };
+        if !is_complete {
+            add_sandboxes_of_folders(&shared, &mut found).await;
+        }
+        if sender.send(found).await.is_err() {
             return;
         }
         let _ = tokio::time::timeout(SEARCH_PERIOD, wanted.changed()).await;
+    }
+}
+
+/// Lists the sandboxes of each pod that has a folder. If that fails, its folders are left out: they must outlast its sandboxes.
+async fn add_sandboxes_of_folders(shared: &Shared, found: &mut Found) {
+    let uids: BTreeSet<String> = found.folders.iter().map(|folder| folder.pod_uid().to_owned()).collect();
+    for uid in uids {
+        match shared.runtime.list_pod_sandboxes(Some(&uid)).await {
+            Ok(sandboxes) => {
+                found.sandboxes.retain(|sandbox| sandbox.uid != uid);
+                found.sandboxes.extend(sandboxes);
+            }
+            Err(error) => {
+                tracing::warn!(uid, %error, "failed to list the sandboxes of a pod; keeping its folders");
+                found.folders.retain(|folder| folder.pod_uid() != uid);
+            }
+        }
     }
 }
 
@@ -323,13 +343,13 @@ pub(super) mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn running_sandboxes_are_found_if_the_list_of_all_is_too_long() {
+    async fn sandboxes_are_found_if_the_list_of_all_is_too_long() {
         let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
         for uid in ["running", "stopped"] {
             let config = SandboxConfig { uid: uid.to_owned(), ..SandboxConfig::default() };
             let id = runtime.inner.run_pod_sandbox(&config).await.unwrap();
-            fs::create_dir_all(pod_folder(root.path(), uid)).unwrap();
             if uid == "stopped" {
+                fs::create_dir_all(pod_folder(root.path(), uid)).unwrap();
                 runtime.inner.stop_pod_sandbox(&id).await.unwrap();
             }
         }
@@ -337,8 +357,8 @@ pub(super) mod tests {
         let mut orphans = Some(Orphans::new(&Arc::new(shared(root.path(), &runtime)), &supervisor));
         orphans.iter().for_each(Orphans::find);
         let (_, found) = tokio::time::timeout(SEARCH_PERIOD, found(&mut orphans)).await.expect("the search ends");
-        assert_eq!(Vec::from_iter(found.sandboxes.iter().map(|one| one.uid.as_str())), ["running"]);
-        assert!(found.folders.is_empty());
+        assert_eq!(Vec::from_iter(found.sandboxes.iter().map(|one| one.uid.as_str())), ["running", "stopped"]);
+        assert_eq!(found.folders.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -177,7 +177,11 @@ impl Runtime for FaultyRuntime {
     }
 
     async fn list_pod_sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<SandboxStatus>> {
-        self.before("list_pod_sandboxes").await?;
+        match self.before("list_pod_sandboxes").await {
+            // The list of one pod is short.
+            Err(error) if error.kind == ErrorKind::TooLarge && pod_uid.is_some() => {}
+            outcome => outcome?,
+        }
         let mut sandboxes = self.inner.list_pod_sandboxes(pod_uid).await?;
         // As with the real client.
         sandboxes.iter_mut().filter(|sandbox| !sandbox.ready).for_each(|sandbox| sandbox.ips.clear());

@@ -85,7 +85,18 @@ async fn a_new_agent_reverts_a_resize_that_is_newer_than_the_backup() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_pod_waits_until_its_successor_has_stopped() {
-    let (runtime, mut pod) = (FaultyRuntime::new(), pod("db-0"));
+    check_wait_for_successor(FaultyRuntime::new()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_pod_also_waits_if_the_list_of_all_sandboxes_is_too_long() {
+    let runtime = FaultyRuntime::new();
+    runtime.inject("list_pod_sandboxes", Fault::TooLarge);
+    check_wait_for_successor(runtime).await;
+}
+
+async fn check_wait_for_successor(runtime: FaultyRuntime) {
+    let mut pod = pod("db-0");
     pod["status"]["containerStatuses"] = json!([{"name": "c"}]);
     let newer = SandboxConfig { name: "db-0".into(), namespace: "a".into(), uid: "newer".into(), ..Default::default() };
     runtime.inner.run_pod_sandbox(&newer).await.unwrap();

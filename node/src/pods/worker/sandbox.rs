@@ -4,13 +4,13 @@ use super::{Failure, Worker};
 use crate::api_request::API_MAX;
 use crate::container_setup::network;
 use crate::pods::config;
-use crate::pods::observed::Observed;
+use crate::pods::observed::{AllSandboxes, Observed};
 use crate::pods::resources::Size;
 use crate::static_pods::is_static_uid;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
-use node_cri::{ErrorKind, SandboxConfig, SandboxStatus};
+use node_cri::{SandboxConfig, SandboxStatus};
 use std::sync::Arc;
 
 impl Worker {
@@ -67,10 +67,7 @@ impl Worker {
     /// Fails while a deleted pod still runs that may use the identity or the volumes of this one. The restore of a backup removes newer
     /// pods and brings their predecessors back at the same time.
     async fn require_stopped_successors(&self, pod: &Pod) -> Result<(), Failure> {
-        let sandboxes = match self.shared.runtime.list_pod_sandboxes(None).await {
-            Err(error) if error.kind == ErrorKind::TooLarge => return Ok(()),
-            listed => listed?,
-        };
+        let sandboxes = AllSandboxes::read(self.shared.runtime.as_ref()).await?.list;
         let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
         let has_claims = volumes.any(|volume| volume.persistent_volume_claim.is_some());
         let may_conflict = |other: &&SandboxStatus| {
