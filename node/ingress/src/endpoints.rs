@@ -84,6 +84,11 @@ impl Endpoints {
         }
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.failed.lock().is_empty()
+    }
+
     /// True if the pod of an endpoint has lost its address. A tenant can delay the updates of its slices until a pod of another
     /// namespace has that address.
     fn is_outdated(&self, endpoint: &Ready<'_>, namespace: &str) -> bool {

@@ -22,6 +22,8 @@ use hyper_util::client::legacy::connect::{HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use node_sockets::{Quota, Slot, spawn};
 use parking_lot::RwLock;
+use std::error::Error;
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -50,7 +52,7 @@ pub(crate) type Slots = (Slot, Slot<Key>);
 
 pub(crate) struct Forwarder {
     pub(crate) routes: RwLock<Routes>,
-    endpoints: Endpoints,
+    pub(crate) endpoints: Endpoints,
     /// For repeatable requests: it also gives up an open connection after [`ACKNOWLEDGE_MAX`].
     impatient: Client<Connector, SharedBody>,
     patient: Client<Connector, SharedBody>,
@@ -147,10 +149,22 @@ impl Forwarder {
             if !is_repeatable && !error.is_connect() {
                 break;
             }
-            self.endpoints.record_failure(endpoint);
+            if is_unreachable(&error) {
+                self.endpoints.record_failure(endpoint);
+            }
         }
         Err(status)
     }
+}
+
+/// False if the endpoint itself has ended the connection. Some servers do that for certain requests, which any client can send.
+fn is_unreachable(error: &hyper_util::client::legacy::Error) -> bool {
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
+    error.is_connect()
+        || kinds.any(|kind| {
+            matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
+        })
 }
 
 fn client(unacknowledged_max: Option<Duration>) -> Client<Connector, SharedBody> {

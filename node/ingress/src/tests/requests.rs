@@ -178,3 +178,16 @@ async fn skip_seconds(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
     tokio::time::resume();
 }
+
+#[tokio::test]
+async fn an_endpoint_is_not_avoided_because_it_closes_a_connection_without_a_response() {
+    let (forwarder, listener) = forwarder().await;
+    let request = async || Request::get("http://shop.test/").body(open_body(&listener, 0).await.0).unwrap();
+    let (first, second) = (request().await, request().await);
+    let close = async { listener.accept().await.unwrap().0.read_u8().await.unwrap() };
+    let (response, _) = tokio::join!(forwarder.respond(first, PEER), close);
+    assert_eq!((response.status().as_u16(), forwarder.endpoints.has_failures()), (502, false));
+    drop(listener);
+    let response = forwarder.respond(second, PEER).await;
+    assert_eq!((response.status().as_u16(), forwarder.endpoints.has_failures()), (502, true));
+}
