@@ -58,6 +58,7 @@ impl Migration {
             Some(kind) if kind.supports("list") && kind.supports("patch") => match self.migrate(&kind.resource).await {
                 Ok(()) => None,
                 Err(Error::Api(status)) if matches!(status.code, 400 | 403 | 405 | 413 | 422) => Some(status.message),
+                Err(Error::Api(status)) if is_denied_as_gone_or_changed(&status) => Some(status.message),
                 Err(error) => return Err(error),
             },
             Some(_) => Some("the resource does not support list and patch".to_owned()),
@@ -95,6 +96,7 @@ impl Migration {
                 match api.patch_metadata(&escape(&key.name), &PatchParams::default(), &patch).await {
                     // Encryption makes objects larger. A retry would fail again, and never reach the later objects.
                     Err(Error::Api(status)) if is_too_large(&status) => too_large = too_large.or(Some(key)),
+                    Err(Error::Api(status)) if is_denied_as_gone_or_changed(&status) => return Err(Error::Api(status)),
                     patched => ignore_gone_or_changed(patched)?,
                 }
             }
@@ -162,6 +164,11 @@ async fn read_page(
     }
 }
 
+/// True if a webhook has denied a write with 404 or 409. The object then still exists in its old stored form.
+fn is_denied_as_gone_or_changed(status: &Status) -> bool {
+    matches!(status.code, 404 | 409) && status.message.starts_with("admission webhook ")
+}
+
 fn has_condition(migration: &StorageVersionMigration, type_: &str) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == type_ && condition.status == "True")
@@ -216,5 +223,35 @@ mod tests {
         migration.migrate(&ApiResource::erase::<Secret>(&())).await.unwrap();
         let patches = Vec::from_iter(server.writes().into_iter().filter(|write| write.starts_with("PATCH")));
         assert_eq!(patches, ["first", "second"].map(|name| format!("PATCH /api/v1/namespaces/a/secrets/{name}")));
+    }
+
+    #[tokio::test]
+    async fn a_migration_fails_if_a_webhook_denies_a_write_with_404_or_409() {
+        for code in [404, 409] {
+            let kind = json!({"resource": "secrets", "verbs": ["list", "patch"]});
+            let server = Server::with([
+                ("/api", json!({"items": [{"versions": [{"version": "v1", "resources": [kind]}]}]})),
+                ("/apis", json!({"items": []})),
+                ("/api/v1/secrets/s", json!({"metadata": {"namespace": "a", "name": "s"}})),
+                (
+                    MIGRATION,
+                    json!({"metadata": {"name": "m"}, "spec": {"resource": {"group": "", "resource": "secrets"}}}),
+                ),
+            ]);
+            let service = server.service();
+            let service = tower::service_fn(move |request: http::Request<Body>| {
+                let service = service.clone();
+                async move {
+                    if request.method() != "PATCH" {
+                        return service.oneshot(request).await;
+                    }
+                    let status = json!({"code": code, "message": r#"admission webhook "w" denied the request"#});
+                    Ok(http::Response::builder().status(code).body(Body::from(serde_json::to_vec(&status)?))?)
+                }
+            });
+            let stored = || typed(server.get(MIGRATION).unwrap());
+            Migration { client: Client::new(service, "a"), object: stored() }.run().await.unwrap();
+            assert!(has_condition(&stored(), "Failed"), "{code}");
+        }
     }
 }
