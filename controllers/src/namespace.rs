@@ -110,6 +110,14 @@ mod tests {
         ])
     }
 
+    fn server_without_deletecollection() -> Server {
+        let server = server("u", true);
+        let mut core = server.get("/api").unwrap();
+        core["items"][0]["versions"][0]["resources"][0]["verbs"] = json!(["list", "delete"]);
+        server.put("/api", core);
+        server
+    }
+
     fn deletion_times(uid: &str) -> DeletionTimes {
         Arc::new(Mutex::new([(uid.to_owned(), Instant::now())].into()))
     }
@@ -182,12 +190,19 @@ mod tests {
         assert_eq!(finalizers(&server), json!(["kubernetes"]));
     }
 
+    #[tokio::test]
+    async fn an_object_whose_deletion_is_rejected_with_405_is_reported() {
+        let server = server_without_deletecollection();
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |method, _| {
+            own.fail_requests((method == "DELETE").then_some(405))
+        });
+        assert_eq!(empty::empty(&client, &namespace(&server)).await.deletion.len(), 1);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn objects_of_a_kind_without_deletecollection_are_deleted_one_by_one() {
-        let server = server("u", true);
-        let mut core = server.get("/api").unwrap();
-        core["items"][0]["versions"][0]["resources"][0]["verbs"] = json!(["list", "delete"]);
-        server.put("/api", core);
+        let server = server_without_deletecollection();
         reconcile(&server.client(), "a", &deletion_times("u")).await.unwrap();
         assert_eq!(server.writes()[0], "DELETE /api/v1/namespaces/a/configmaps/m");
     }

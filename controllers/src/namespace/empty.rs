@@ -76,8 +76,8 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
             .map_err(Error::BuildRequest)?;
         // The response contains all deleted objects. A 404 is a failure, too: a webhook can reject a deletion with any code.
         lists::for_each(client, request, |_: IgnoredAny| ()).await?;
-    } else if !delete_each(&api).await? {
-        return Ok(());
+    } else {
+        delete_each(&api).await?;
     }
     let request = collection.list_metadata(&ListParams::default().limit(LISTED_MAX)).map_err(Error::BuildRequest)?;
     let (mut left, mut has_finalizers) = (0_usize, false);
@@ -107,21 +107,17 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     Ok(())
 }
 
-/// Deletes the objects of a kind without `deletecollection`, as some extension API servers have. Returns false if the server
-/// rejects the verb: its objects must not keep the namespace forever.
-async fn delete_each(api: &Api<DynamicObject>) -> Result<bool, Error> {
+/// Deletes the objects of a kind without `deletecollection`, as some extension API servers have.
+async fn delete_each(api: &Api<DynamicObject>) -> Result<(), Error> {
     let mut params = ListParams::default().limit(LISTED_MAX);
     loop {
         let (objects, page) = lists::versions(api, &params).await?;
         for (key, _) in objects {
-            match api.delete(&escape(&key.name), &DeleteParams::background()).await {
-                Err(Error::Api(status)) if status.code == 405 => return Ok(false),
-                outcome => ignore_gone_or_changed(outcome)?,
-            }
+            ignore_gone_or_changed(api.delete(&escape(&key.name), &DeleteParams::background()).await)?;
         }
         match page.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),
-            None => return Ok(true),
+            None => return Ok(()),
         }
     }
 }
