@@ -87,7 +87,9 @@ fn has_our_finalizer(spec: &NamespaceSpec) -> bool {
 mod tests {
     use super::*;
     use api_client::testing::Server;
+    use kube::client::Body;
     use serde_json::json;
+    use tower::ServiceExt;
 
     const NAMESPACE: &str = "/api/v1/namespaces/a";
 
@@ -205,6 +207,25 @@ mod tests {
         let server = server_without_deletecollection();
         reconcile(&server.client(), "a", &deletion_times("u")).await.unwrap();
         assert_eq!(server.writes()[0], "DELETE /api/v1/namespaces/a/configmaps/m");
+    }
+
+    #[tokio::test]
+    async fn an_empty_first_page_is_not_taken_for_an_empty_kind() {
+        let server = server("u", true);
+        server.put(&format!("{NAMESPACE}/configmaps/held"), json!({"metadata": {"name": "held", "finalizers": ["f"]}}));
+        let service = server.service();
+        let service = tower::service_fn(move |request: http::Request<Body>| {
+            let service = service.clone();
+            async move {
+                if !request.uri().query().unwrap_or_default().contains("limit=") {
+                    return service.oneshot(request).await;
+                }
+                let page = json!({"metadata": {"continue": "next"}, "items": []});
+                Ok(http::Response::new(Body::from(serde_json::to_vec(&page)?)))
+            }
+        });
+        let findings = empty::empty(&Client::new(service, "a"), &namespace(&server)).await;
+        assert_eq!(findings.remaining.into_values().collect::<Vec<_>>(), [1]);
     }
 
     #[tokio::test]

@@ -7,6 +7,7 @@ use api_client::key::escape;
 use api_client::lists;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use kube::core::{PartialObjectMeta, Request};
 use kube::{Client, Error};
@@ -61,7 +62,10 @@ pub(super) async fn empty(client: &Client, namespace: &Namespace) -> Findings {
 async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings: &mut Findings) -> Result<(), Error> {
     let namespace = name(&emptied.metadata);
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind.resource);
-    if api.list_metadata(&ListParams::default().limit(1)).await?.items.is_empty() {
+    let collection = Request::new(api.resource_url());
+    let mut is_empty = true;
+    visit_first(client, &collection, 1, |_| is_empty = false).await?;
+    if is_empty {
         return Ok(());
     }
     // The kinds before this one can have taken long. Meanwhile an administrator can have removed the finalizer, and created a new
@@ -69,7 +73,6 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     if Api::<Namespace>::all(client.clone()).get_metadata(namespace).await?.metadata.uid != emptied.metadata.uid {
         return Ok(());
     }
-    let collection = Request::new(api.resource_url());
     if kind.supports("deletecollection") {
         let request = collection
             .delete_collection(&DeleteParams::background(), &ListParams::default())
@@ -79,7 +82,6 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     } else {
         delete_each(&api).await?;
     }
-    let request = collection.list_metadata(&ListParams::default().limit(LISTED_MAX)).map_err(Error::BuildRequest)?;
     let (mut left, mut has_finalizers) = (0_usize, false);
     let count = |object: PartialObjectMeta<DynamicObject>| {
         left += 1;
@@ -91,7 +93,7 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
             }
         }
     };
-    let list = lists::for_each(client, request, count).await?;
+    let list = visit_first(client, &collection, LISTED_MAX, count).await?;
     let unlisted = list.remaining_item_count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
     if left == 0 {
         return Ok(());
@@ -105,6 +107,26 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
         ));
     }
     Ok(())
+}
+
+/// Visits the first page of a collection. A server may send an empty page before further ones; then all objects are visited.
+async fn visit_first(
+    client: &Client,
+    collection: &Request,
+    limit: u32,
+    mut visit: impl FnMut(PartialObjectMeta<DynamicObject>),
+) -> Result<ListMeta, Error> {
+    let request = |params| collection.list_metadata(&params).map_err(Error::BuildRequest);
+    let mut is_empty = true;
+    let page = lists::for_each(client, request(ListParams::default().limit(limit))?, |object| {
+        is_empty = false;
+        visit(object);
+    })
+    .await?;
+    if is_empty && page.continue_.as_ref().is_some_and(|token| !token.is_empty()) {
+        return lists::for_each(client, request(ListParams::default())?, visit).await;
+    }
+    Ok(page)
 }
 
 /// Deletes the objects of a kind without `deletecollection`, as some extension API servers have.
