@@ -133,8 +133,9 @@ impl Collector {
 
     /// Observes the objects of kinds that were not served before. It uses the controllers' informer of a kind if there is one.
     /// The watches of kinds that are no longer served end.
-    async fn follow_discovery(self: &Arc<Self>, context: &Context) -> Result<(), Error> {
-        let served = discover::kinds(&self.client).await?;
+    pub(super) async fn follow_discovery(self: &Arc<Self>, context: &Context) -> Result<(), Error> {
+        let (served, gaps) = discover::kinds_and_gaps(&self.client).await?;
+        let served = self.kinds.fill_gaps(served, &gaps);
         self.is_switching.store(true, Ordering::SeqCst);
         for (kind, watch) in self.kinds.remove_others(&served) {
             context.informers.stop_metadata(&kind.resource);

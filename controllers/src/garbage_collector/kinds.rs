@@ -6,7 +6,7 @@ use crate::informers::{FullList, MetadataInformer};
 use kube::api::DynamicObject;
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,6 +44,19 @@ impl Kinds {
     /// Adds a kind that is observed through an informer of the other controllers.
     pub(super) fn add_shared(&self, kind: Kind, list: Arc<dyn FullList>) {
         self.0.lock().insert(name(&kind), Entry { kind, watch: None, list: Some(list), added: Instant::now() });
+    }
+
+    /// Completes a discovery with the known resources of `gaps`, the group versions for which it has failed. Their objects still
+    /// exist, and orphaning needs them. All versions of such a resource stay as they are, so that only one is preferred.
+    pub(super) fn fill_gaps(&self, mut served: Vec<Kind>, gaps: &[String]) -> Vec<Kind> {
+        let resource = |kind: &Kind| (kind.resource.group.clone(), kind.resource.plural.clone());
+        let kinds = self.0.lock();
+        let known = kinds.values().map(|entry| &entry.kind);
+        let kept: HashSet<_> =
+            known.clone().filter(|kind| gaps.contains(&kind.resource.api_version)).map(resource).collect();
+        served.retain(|kind| !kept.contains(&resource(kind)));
+        served.extend(known.filter(|kind| kept.contains(&resource(kind))).cloned());
+        served
     }
 
     /// Removes and returns the kinds that differ from those that are served now.

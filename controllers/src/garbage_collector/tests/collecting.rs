@@ -346,3 +346,20 @@ async fn a_missing_owner_is_remembered_unless_its_reference_is_very_long() {
         assert_eq!(cluster.server.requests().iter().filter(|request| request.ends_with("/gone")).count(), reads);
     }
 }
+
+#[tokio::test]
+async fn kinds_are_kept_while_the_discovery_of_their_extension_server_fails() {
+    let server = Server::with([("/api", json!({"items": []}))]);
+    let context = crate::testing::context(&server.client());
+    let collector = Arc::new(Collector::new(server.client(), crate::testing::recorder()));
+    let kind = json!({"resource": "widgets", "responseKind": {"kind": "Widget"}});
+    for (versions, is_known) in [
+        (json!([{"version": "v1", "freshness": "Current", "resources": [kind]}]), true),
+        (json!([{"version": "v1", "freshness": "Stale"}]), true),
+        (json!([]), false),
+    ] {
+        server.put("/apis", json!({"items": [{"metadata": {"name": "g"}, "versions": versions}]}));
+        collector.follow_discovery(&context).await.unwrap();
+        assert_eq!(collector.kinds.is_namespaced("g/v1", "Widget").is_some(), is_known, "{versions}");
+    }
+}
