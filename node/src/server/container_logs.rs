@@ -55,9 +55,9 @@ async fn open(
     if !has_container {
         return Err((StatusCode::NOT_FOUND, format!("container {container:?} not found in pod {name:?}\n")));
     }
-    let all = backend.runtime.list_attempts(uid(&pod), container).await.map_err(|error| bad(error.to_string()))?;
+    let attempts = backend.runtime.list_attempts(uid(&pod), container).await.map_err(|error| bad(error.to_string()))?;
     let previous = query.get("previous").is_some_and(|value| value == "true");
-    let chosen = match choose(&pod, name, container, all, previous).map_err(bad)? {
+    let chosen = match choose(&pod, name, container, attempts, previous).map_err(bad)? {
         Ok(chosen) => chosen,
         Err(id) => return Ok(Body::from(format!("unable to retrieve container logs for {id}"))),
     };
@@ -113,24 +113,21 @@ fn choose(
     pod: &Pod,
     pod_name: &str,
     container: &str,
-    all: Vec<ContainerStatus>,
+    attempts: Vec<ContainerStatus>,
     previous: bool,
 ) -> Result<Result<ContainerStatus, String>, String> {
     let about = format!("container {container:?} in pod {pod_name:?}");
-    let status = pod.status.as_ref().and_then(|status| {
-        let lists = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
-        lists.into_iter().flatten().flatten().find(|one| one.name == container)
-    });
+    // `pod_on_node` has kept only the status of this container.
+    let status = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref()?.first());
     if previous {
         let status = status.ok_or_else(|| format!("{about} is not available"))?;
         let last = status.last_state.as_ref().and_then(|state| state.terminated.as_ref()?.container_id.clone());
         let id = last.ok_or_else(|| format!("previous terminated {about} not found"))?;
         let is_last = |one: &ContainerStatus| id.ends_with(&format!("://{}", one.id));
-        return Ok(all.into_iter().find(is_last).ok_or(id));
+        return Ok(attempts.into_iter().find(is_last).ok_or(id));
     }
-    let mut own: Vec<ContainerStatus> = all.into_iter().filter(|one| one.name == container).collect();
-    own.sort_by_key(|one| std::cmp::Reverse((one.attempt, one.created_at)));
-    if let Some(newest) = own.into_iter().find(|one| one.state != ContainerState::Created) {
+    let started = attempts.into_iter().filter(|one| one.state != ContainerState::Created);
+    if let Some(newest) = started.max_by_key(|one| (one.attempt, one.created_at)) {
         return Ok(Ok(newest));
     }
     let state = status.ok_or_else(|| format!("{about} is not available"))?.state.as_ref();
