@@ -72,7 +72,8 @@ async fn reconcile(client: &Client, name: &str, deletion_times: &DeletionTimes) 
     if !findings.is_empty() {
         return Ok(Next::After((age / 10).clamp(RETRY_MIN, RETRY_MAX)));
     }
-    // Objects can have been created in the kinds that this attempt listed during the grace period.
+    // An attempt that began in the grace period may have missed objects that were created after its lists. Only a later
+    // attempt may finalize.
     if began_at < deleted_at + GRACE_PERIOD {
         return Ok(Next::After(GRACE_PERIOD.saturating_sub(age)));
     }

@@ -21,7 +21,7 @@ impl Deadline {
     /// For writes of the server itself.
     pub const NONE: Self = Self(None);
 
-    /// The deadline of a write. The time for its body and in queues counts, too.
+    /// The deadline of a write. It includes the time to receive the body and to wait in queues.
     pub(crate) fn of_write(cx: &RequestContext) -> Self {
         let limit = of(&cx.info).ok().flatten().unwrap_or(Duration::from_secs(REQUEST_SECONDS_MAX));
         Self(Some(cx.began_at + limit))

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, MutexGuard};
 pub(crate) const BRIEF_OBJECT_BYTES_MAX: usize = 32 * 1024;
 /// A write whose body or stored object needs more memory than this when decoded (about 800 maps) waits for a turn of its user.
 pub(crate) const BRIEF_DECODED_BYTES_MAX: usize = 512 * 1024;
-/// Longer stored objects are converted to rows, scales and YAML in the lane. A selector of a megabyte takes 0.1 s as text.
+/// Longer stored objects are converted to rows, scales and YAML in the lane. Formatting a label selector of 1 MB takes 0.1 s.
 const BRIEF_CONVERSION_BYTES_MAX: usize = 256 * 1024;
 /// The lane runs one computation per this many cores. Further ones wait, and keep the seats of their requests.
 const CORES_PER_COMPUTATION: usize = 2;

@@ -157,7 +157,8 @@ impl Forwarder {
     }
 }
 
-/// False if the endpoint itself has ended the connection. Some servers do that for certain requests, which any client can send.
+/// True if connecting failed, the connection timed out, or there is no route. A closed connection does not count: some servers
+/// close it for certain requests, which any client can send.
 fn is_unreachable(error: &hyper_util::client::legacy::Error) -> bool {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     let mut kinds = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);

@@ -18,7 +18,8 @@ pub const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
 pub(crate) const EVICTED: &str = "Evicted";
 /// Grace period of a pod that exceeded its storage limits, as in the kubelet.
 pub(crate) const EVICTION_GRACE_SECONDS: i64 = 1;
-/// A pod with this many sandboxes gets no further one. Old ones stay while they have containers, and the runtime cannot list 500.
+/// Maximum number of sandboxes of a pod. An old one stays while it has containers. With large annotations, about 500 exceed the
+/// size limit of a list response.
 const SANDBOXES_MAX: usize = 16;
 
 /// One action of a pod's worker.
@@ -459,7 +460,7 @@ fn failure(pod: &Pod, health: &Health, now: Timestamp) -> Option<PodFailure> {
 fn too_many_sandboxes(pod: &Pod, observed: &Observed, health: &Health) -> Option<PodFailure> {
     let is_at_limit = observed.sandboxes.len() >= SANDBOXES_MAX && observed.sandbox().is_none() && !is_terminal(pod);
     (is_at_limit && !is_done(pod.spec.as_ref()?, observed, health)).then(|| {
-        let message = format!("The pod has {SANDBOXES_MAX} ended sandboxes, and gets no further one");
+        let message = format!("The pod needs a new sandbox, but has reached the limit of {SANDBOXES_MAX}");
         let reason = "TooManySandboxes".to_owned();
         PodFailure { reason, event: message.clone(), message, grace_seconds: None, is_disruption: false }
     })

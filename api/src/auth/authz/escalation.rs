@@ -133,7 +133,7 @@ async fn confirm_no_escalation(
 ) -> Result<(), String> {
     let listed = authorizer.rules_for(user, namespace);
     let is_small = listed.rules().count() + rules.len() <= BRIEF_RULES_MAX;
-    // An incomplete result can take megabytes, so it is dropped before the wait.
+    // An incomplete result is dropped before the wait, because it can take megabytes.
     let brief = is_small.then(|| missing_rules(&listed, rules, BRIEF_LOOKUPS_MAX));
     let decided = brief.and_then(|(missing, is_decided)| is_decided.then_some(missing));
     let missing = match decided {

@@ -64,7 +64,8 @@ impl Pki {
             pki.write(FRONT_PROXY_CA, pair)?;
             pki.signer(FRONT_PROXY_CA)?;
         }
-        // Agents take the last of several CAs for a new one, and renew their certificates until it has signed them.
+        // Put the signing CA last. Agents treat the last CA as the new one of a rotation, and renew their certificates until
+        // it has signed them.
         let (public_key, mut certificates) = (issue::public_key(&ca.key)?, read::split(&ca.certificate));
         certificates.sort_by_cached_key(|pem| Facts::of(pem).is_ok_and(|facts| facts.public_key == public_key));
         pki.write_shared(&Pair { certificate: certificates.concat(), key: ca.key.clone() }, signing_key)?;
