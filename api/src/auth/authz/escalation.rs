@@ -51,7 +51,8 @@ pub async fn check_role(
         return Ok(());
     }
     let forbidden = |reason| Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason);
-    confirm_no_escalation(authorizer, user, namespace, &rules_of(role)).await.map_err(forbidden)?;
+    let rules = rules_of(role);
+    confirm_no_escalation(authorizer, user, namespace, || Ok(&rules), forbidden).await?;
     check_aggregation(authorizer, user, namespace, resource, path_name, role).await
 }
 
@@ -73,10 +74,9 @@ pub async fn check_aggregation(
     {
         return Ok(());
     }
-    confirm_no_escalation(authorizer, user, namespace, &[Rule::everything(), Rule::every_path()]).await.map_err(|_| {
-        let reason = "must have cluster-admin privileges to use the aggregationRule";
-        Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason)
-    })
+    let reason = "must have cluster-admin privileges to use the aggregationRule";
+    let forbidden = |_| Status::forbidden(GroupResource { group: GROUP, resource }, name_of(role), reason);
+    confirm_no_escalation(authorizer, user, namespace, || Ok([Rule::everything(), Rule::every_path()]), forbidden).await
 }
 
 fn name_of(object: &Value) -> &str {
@@ -109,13 +109,14 @@ pub async fn check_binding(
     if user.in_group(MASTERS) || authorizer.permits(&bind).await {
         return Ok(());
     }
-    let rules = authorizer
-        .read(|policy| policy.rules_of(&role, namespace).cloned())
-        // kube-apiserver names the resource of the binding here, not that of the missing role.
-        .ok_or_else(|| Status::not_found(GroupResource { group: GROUP, resource }, &role.name))?;
-    confirm_no_escalation(authorizer, user, namespace, &rules)
-        .await
-        .map_err(|reason| Status::forbidden(GroupResource { group: GROUP, resource }, name, reason))
+    let rules = || {
+        authorizer
+            .read(|policy| policy.rules_of(&role, namespace).cloned())
+            // kube-apiserver names the resource of the binding here, not that of the missing role.
+            .ok_or_else(|| Status::not_found(GroupResource { group: GROUP, resource }, &role.name))
+    };
+    let forbidden = |reason| Status::forbidden(GroupResource { group: GROUP, resource }, name, reason);
+    confirm_no_escalation(authorizer, user, namespace, rules, forbidden).await
 }
 
 /// The rules of a role object, without invalid ones, which validation rejects.
@@ -124,21 +125,29 @@ pub fn rules_of(role: &Value) -> Vec<Rule> {
     rules.iter().filter_map(|rule| serde_json::from_value(rule.clone()).ok()).collect()
 }
 
-/// Checks that the user has every permission in `rules`. The error is kube-apiserver's message.
-async fn confirm_no_escalation(
+/// Checks that the user has every permission that `granted` returns. `forbidden` gets kube-apiserver's message.
+async fn confirm_no_escalation<R: AsRef<[Rule]>>(
     authorizer: &Authorizer,
     user: &UserInfo,
     namespace: &str,
-    rules: &[Rule],
-) -> Result<(), String> {
-    let listed = authorizer.rules_for(user, namespace);
-    let is_small = listed.rules().count() + rules.len() <= BRIEF_RULES_MAX;
-    // An incomplete result is dropped before the wait, because it can take megabytes.
-    let brief = is_small.then(|| missing_rules(&listed, rules, BRIEF_LOOKUPS_MAX));
-    let decided = brief.and_then(|(missing, is_decided)| is_decided.then_some(missing));
-    let missing = match decided {
-        Some(missing) => missing,
-        None => authorizer.comparisons.run_for(user.owner(), || missing_rules(&listed, rules, LOOKUPS_MAX).0).await,
+    granted: impl Fn() -> Result<R, Status>,
+    forbidden: impl FnOnce(String) -> Status,
+) -> Result<(), Status> {
+    // Nothing is kept during the wait for the lane: roles can change meanwhile, and old versions and incomplete results can take
+    // megabytes.
+    let brief = {
+        let (listed, rules) = (authorizer.rules_for(user, namespace), granted()?);
+        let is_small = listed.rules().count() + rules.as_ref().len() <= BRIEF_RULES_MAX;
+        let compared = is_small.then(|| missing_rules(&listed, rules.as_ref(), BRIEF_LOOKUPS_MAX));
+        compared.and_then(|(missing, is_decided)| is_decided.then_some((missing, listed.errors)))
+    };
+    let compare_fully = || {
+        let listed = authorizer.rules_for(user, namespace);
+        granted().map(|rules| (missing_rules(&listed, rules.as_ref(), LOOKUPS_MAX).0, listed.errors))
+    };
+    let (missing, errors) = match brief {
+        Some(decided) => decided,
+        None => authorizer.comparisons.run_for(user.owner(), compare_fully).await?,
     };
     if missing.is_empty() {
         return Ok(());
@@ -150,10 +159,10 @@ async fn confirm_no_escalation(
         quote_list(&user.groups),
         missing.into_iter().collect::<Vec<_>>().join("\n")
     );
-    if !listed.errors.is_empty() {
-        text.push_str(&format!("; resolution errors: [{}]", listed.errors.join(", ")));
+    if !errors.is_empty() {
+        text.push_str(&format!("; resolution errors: [{}]", errors.join(", ")));
     }
-    Err(text)
+    Err(forbidden(text))
 }
 
 /// The parts of `rules` that are not among the `listed` ones, and whether the lookups were enough to decide that.

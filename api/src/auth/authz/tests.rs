@@ -324,6 +324,33 @@ async fn only_long_comparisons_of_roles_wait_for_the_slow_lane() {
     waiting.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_comparison_that_waits_keeps_no_roles_and_uses_the_current_ones() {
+    let (authorizer, jane) = (authorizer(), UserInfo::new("jane", ["dev"]));
+    let rules =
+        |verb: &str| role(vec![json!({"verbs": [verb], "apiGroups": [""], "resources": ["pods"]}); 2_000].into());
+    authorizer.update(|policy| {
+        policy.set_role("a", "held", rules("delete"));
+        policy.set_role("a", "granted", rules("delete"));
+        policy.set_binding("a", "held", binding("Role", "held", json!([{"kind": "User", "name": "jane"}])));
+    });
+    let old_versions = ["held", "granted"].map(|name| {
+        let role = binding("Role", name, json!([])).role_ref;
+        authorizer.read(|policy| Arc::downgrade(policy.rules_of(&role, "a").unwrap()))
+    });
+    let wanted = json!({"metadata": {"name": "b"}, "roleRef": {"kind": "Role", "name": "granted"}});
+    let slots = authorizer.comparisons.fill();
+    let mut waiting = Box::pin(check_binding(&authorizer, &jane, "a", "rolebindings", &wanted));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    authorizer.update(|policy| {
+        policy.set_role("a", "held", rules("get"));
+        policy.set_role("a", "granted", rules("patch"));
+    });
+    assert_eq!(old_versions.map(|rules| rules.strong_count()), [0, 0]);
+    drop(slots);
+    assert_eq!(waiting.await.unwrap_err().code, 403);
+}
+
 /// Operators add rules for each of their custom resources to the role `admin`.
 #[tokio::test]
 async fn a_user_may_bind_an_own_role_with_a_thousand_rules() {
