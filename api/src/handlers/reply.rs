@@ -34,9 +34,14 @@ impl Call<'_> {
         if !self.is_converted(self.output()?) {
             return self.object(code, object);
         }
-        let bytes = match object {
-            Object::Stored(stored) => stored.json_bytes_max(),
-            Object::Unstored(value) => api_machinery::value::encoded_bytes(value),
+        let (bytes, decoded_bytes) = match object {
+            Object::Stored(stored) => (stored.json_bytes_max(), 0),
+            Object::Unstored(value) => (api_machinery::value::encoded_bytes(value), codec::memory_bytes(value)),
+        };
+        // A decoded object counts while it waits. Its deletion has just released twice as much memory, so this rarely fails.
+        // A 429 would be wrong then, because the deletion is done.
+        let Ok(_memory) = self.registry().memory().reserve(self.cx.user.owner(), decoded_bytes) else {
+            return self.object(code, object);
         };
         self.registry().convert(&self.cx.user, bytes, || self.object(code, object)).await
     }

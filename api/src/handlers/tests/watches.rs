@@ -487,6 +487,24 @@ async fn only_very_large_objects_are_converted_in_the_slow_lane() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_result_of_a_deletion_counts_for_the_memory_while_it_waits_for_the_lane() {
+    let (server, path) = (Server::start().await, "/apis/apps/v1/namespaces/default/deployments");
+    let mut object = super::deployment("large");
+    object["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["x".repeat(300_000)]);
+    server.post(path, &object).await.expect(201);
+    let registry = server.handlers.registry();
+    let slots = registry.lane().fill();
+    let orphan = format!("{path}/large?dryRun=All&propagationPolicy=Orphan");
+    let mut waiting = Box::pin(server.send(Method::DELETE, &orphan, &[("accept", "application/yaml")], ""));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
+    let is_all_free = || registry.memory().reserve("other", 4 * api_machinery::codec::DECODED_BYTES_MAX).is_ok();
+    assert!(!is_all_free());
+    drop(slots);
+    waiting.await;
+    assert!(is_all_free());
+}
+
 #[tokio::test]
 async fn watches_of_metadata_in_protobuf_start_in_turns() {
     const REQUESTS: usize = 25;
