@@ -211,6 +211,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn objects_are_deleted_one_by_one_if_deletecollection_is_announced_but_not_served() {
+        for code in [404, 405] {
+            let server = server("u", true);
+            let own = server.clone();
+            let client = crate::testing::client_with(&server, move |method, path| {
+                own.fail_requests((method == "DELETE" && path.ends_with("/configmaps")).then_some(code))
+            });
+            assert!(empty::empty(&client, &namespace(&server)).await.is_empty(), "{code}");
+            assert_eq!(server.get("/api/v1/namespaces/a/configmaps/m"), None);
+        }
+    }
+
+    #[tokio::test]
     async fn an_empty_first_page_is_not_taken_for_an_empty_kind() {
         let server = server("u", true);
         server.put(&format!("{NAMESPACE}/configmaps/held"), json!({"metadata": {"name": "held", "finalizers": ["f"]}}));

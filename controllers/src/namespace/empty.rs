@@ -77,8 +77,13 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
         let request = collection
             .delete_collection(&DeleteParams::background(), &ListParams::default())
             .map_err(Error::BuildRequest)?;
-        // The response contains all deleted objects. A 404 is a failure, too: a webhook can reject a deletion with any code.
-        lists::for_each(client, request, |_: IgnoredAny| ()).await?;
+        // The response contains all deleted objects.
+        match lists::for_each(client, request, |_: IgnoredAny| ()).await {
+            // The server may lack the verb despite its discovery. These codes do not prove that the kind is gone, because a webhook
+            // can reject a deletion with any code.
+            Err(Error::Api(status)) if matches!(status.code, 404 | 405) => delete_each(&api).await?,
+            outcome => outcome.map(drop)?,
+        }
     } else {
         delete_each(&api).await?;
     }
