@@ -10,7 +10,6 @@ use api_machinery::field::{Error, Path};
 use api_machinery::gvk::GroupKind;
 use api_machinery::meta;
 use api_machinery::status::Status;
-use serde_json::json;
 
 /// The option that deletes an unreadable object without any checks.
 const UNSAFE_DELETION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
@@ -26,13 +25,13 @@ impl Call<'_> {
         }
         self.registry().check_eviction_by_node(self.kind, &self.registry_cx(options.dry_run), self.name()).await?;
         let mut cx = self.admit_body(&mut eviction, options.dry_run).await?;
-        let wanted = eviction.get("deleteOptions").cloned().unwrap_or_else(|| json!({}));
+        let wanted = &eviction["deleteOptions"];
         if wanted[UNSAFE_DELETION] == true {
             let text = "can not be set for pod eviction, try after removing the option";
             let errors = Error::invalid(&Path::of(&["deleteOptions", UNSAFE_DELETION]), true, text).into();
             return Err(Status::invalid(GroupKind { group: "policy", kind: "Eviction" }, self.name(), &errors));
         }
-        let wanted = DeleteOptions::from_body(&wanted)?;
+        let wanted = DeleteOptions::from_body(wanted)?;
         cx.dry_run |= wanted.dry_run;
         let status = self.registry().evict(self.kind, &cx, self.name(), &wanted).await?;
         self.success(StatusCode::CREATED, &status)

@@ -10,6 +10,8 @@ use serde_json::Value;
 
 const META_GROUP: &str = "meta.k8s.io";
 const PATCH: &str = "PatchOptions";
+/// Longer preconditions are cut to this length, and still match no object. They are copied for each deletion of a collection.
+const PRECONDITION_BYTES_MAX: usize = 1024;
 
 /// Options of create, update and patch.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,7 +99,7 @@ impl DeleteOptions {
         if query.is_empty() {
             return Ok(Self::default());
         }
-        let text = |name| query.get(name).filter(|text| !text.is_empty()).map(str::to_owned);
+        let text = |name| query.get(name).filter(|text| !text.is_empty()).map(precondition);
         let options = Self {
             grace_period_seconds: query.number("gracePeriodSeconds")?,
             uid: text("uid"),
@@ -117,7 +119,7 @@ impl DeleteOptions {
         if kind != "DeleteOptions" {
             return Err(Status::bad_request("decoded object cannot be converted to DeleteOptions"));
         }
-        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let text = |value: &Value| value.as_str().map(precondition);
         let preconditions = &body["preconditions"];
         let options = Self {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
@@ -153,6 +155,10 @@ impl DeleteOptions {
         self.grace_period_seconds = self.grace_period_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds });
         Ok(self)
     }
+}
+
+fn precondition(text: &str) -> String {
+    text[..text.floor_char_boundary(PRECONDITION_BYTES_MAX)].to_owned()
 }
 
 fn dry_run(values: &[&str], errors: &mut ErrorList) -> bool {

@@ -338,6 +338,17 @@ async fn long_preconditions_count_toward_the_memory_of_requests() {
 }
 
 #[tokio::test]
+async fn very_long_preconditions_are_cut_and_still_conflict() {
+    let server = Server::start().await;
+    server.post(MAPS, &map("a")).await.expect(201);
+    for field in ["uid", "resourceVersion"] {
+        let status =
+            server.delete_with(MAPS, &json!({"preconditions": {field: "€".repeat(100_000)}})).await.expect(409);
+        assert!(status["message"].as_str().unwrap().len() < 2_000, "{field}");
+    }
+}
+
+#[tokio::test]
 async fn a_forced_deletion_marks_a_terminating_pod_again_unless_it_has_ended() {
     for (phase, kinds, seconds) in [("Running", &["MODIFIED", "DELETED"][..], 0), ("Failed", &["DELETED"][..], 30)] {
         let server = Server::start().await;
