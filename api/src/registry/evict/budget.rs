@@ -5,6 +5,7 @@ use crate::admission;
 use crate::registry::Registry;
 use crate::registry::strategy::Cx;
 use crate::registry::update::Part;
+use api_machinery::codec::DECODED_BYTES_MAX;
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
@@ -38,6 +39,9 @@ impl Registry {
         let Some(kind) = self.kinds().stored("policy", "poddisruptionbudgets") else { return Ok(Vec::new()) };
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let page = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?;
+        // The budgets can be replaced while this request waits for the lane. Capped, so that an idle server accepts any eviction.
+        let bytes: usize = page.items.iter().map(|item| item.json_bytes_max()).sum();
+        let _memory = self.memory().reserve(cx.user.owner(), bytes.min(DECODED_BYTES_MAX))?;
         let mut budgets = Vec::new();
         let mut add_if_matching = |item: &Arc<Stored>| {
             let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
