@@ -1,7 +1,7 @@
 //! DELETE of a collection: all objects that match the selectors.
 
 use super::Call;
-use crate::http::usage::{WorkingBytes, unless_closed};
+use crate::http::usage::unless_closed;
 use crate::http::{Body, RequestBody};
 use ::http::Response;
 use api_machinery::status::Status;
@@ -15,7 +15,6 @@ impl Call<'_> {
         let cx = self.registry_cx(options.dry_run);
         let page = self.registry().delete_collection(self.kind, &cx, list, &self.custom_predicate()?, &options).await?;
         let connection = self.cx.connection.as_deref();
-        let _counted = WorkingBytes::new(connection, page.kept_bytes());
         let response = unless_closed(connection, Box::pin(self.page(output, page))).await;
         // The audit log must still report a success.
         response.unwrap_or_else(|| Ok(Response::new(Body::empty())))

@@ -4,6 +4,7 @@ use super::negotiate::{self, Encoding, View};
 use super::pace::Pace;
 use super::reply::CONVERTED_AT_ONCE_BYTES_MAX;
 use super::{Call, list_body, partial, pretty, protobuf, table};
+use crate::http::body::Kept;
 use crate::http::usage::WorkingBytes;
 use crate::http::{Body, Query, respond};
 use crate::registry::form::Form;
@@ -15,6 +16,7 @@ use api_machinery::partial::MetaVersion;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, ListPage, ListRevision};
 use bytes::BytesMut;
+use std::sync::Arc;
 
 const EXACT: &str = "Exact";
 const NOT_OLDER_THAN: &str = "NotOlderThan";
@@ -26,8 +28,8 @@ impl Call<'_> {
         let (selected, connection) = (self.custom_predicate()?, self.cx.connection.as_deref());
         let page = self.registry().list_page(&self.cx.user, connection, self.kind, options, &selected).await;
         let mut page = page.inspect_err(|_| self.drain_after_failed_list())?;
-        let _counted = WorkingBytes::new(connection, page.kept_bytes());
         if !matches!(output.view, View::PartialList(_)) {
+            let _counted = WorkingBytes::new(connection, page.kept_bytes());
             self.registry().show_page(&self.cx.user, self.kind, &mut page).await?;
         }
         self.page(output, page).await
@@ -64,19 +66,24 @@ impl Call<'_> {
 
     /// One page in the media type and view that the client accepts.
     pub(super) async fn page(&self, output: negotiate::Output, page: ListPage) -> Result<Response<Body>, Status> {
+        let is_plain = output.view == View::Object
+            && output.encoding == Encoding::Json
+            && !pretty::wanted(self.query(), &self.head.headers);
+        // A body cannot yield within a frame, which can hold many large objects if they shrink by their conversion.
+        if is_plain && !self.form.is_some_and(Form::parses) {
+            return Ok(respond::with_body(StatusCode::OK, list_body::objects(self.shown, page)));
+        }
+        // The objects can be replaced while the list waits for its turns, so they are measured until it is complete.
+        let page = Arc::new(page);
+        if let Some(connection) = &self.cx.connection {
+            connection.keep(Arc::<ListPage>::downgrade(&page));
+        }
         let mut pace = Pace::new(self.shown, Some(self));
         let json = match output.view {
-            View::Object => {
-                if output.encoding == Encoding::Protobuf {
-                    return protobuf::list(self.shown, page, &mut pace).await;
-                }
-                let plain = output.encoding == Encoding::Json && !pretty::wanted(self.query(), &self.head.headers);
-                // A body cannot yield within a frame, which can hold many large objects if they shrink by their conversion.
-                if plain && !self.form.is_some_and(Form::parses) {
-                    return Ok(respond::with_body(StatusCode::OK, list_body::objects(self.shown, page)));
-                }
-                list_body::whole(self.shown, &page, &mut pace).await
+            View::Object if output.encoding == Encoding::Protobuf => {
+                return protobuf::list(self.shown, page, &mut pace).await;
             }
+            View::Object => list_body::whole(self.shown, &page, &mut pace).await,
             View::PartialList(version) => partial::list(version, &page, &mut pace).await,
             View::Table(version) => {
                 self.rows(version)?.page(&page, &mut pace).await.map_err(|error| self.kind.status(&error, ""))?
@@ -109,6 +116,12 @@ impl Call<'_> {
             self.registry().wait_for_turn(&self.cx.user).await;
         }
         self.list_as(output, json, items)
+    }
+}
+
+impl Kept for ListPage {
+    fn kept_bytes(&self) -> usize {
+        ListPage::kept_bytes(self)
     }
 }
 

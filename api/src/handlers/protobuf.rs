@@ -10,6 +10,7 @@ use api_machinery::status::Status;
 use api_storage::{EncodingKey, ListPage, Stored};
 use bytes::{Bytes, BytesMut};
 use http_body::SizeHint;
+use std::sync::Arc;
 
 use super::list_body;
 use super::list_frames::{Format, List};
@@ -90,7 +91,7 @@ fn encode(shown: &Kind, form: Option<&Form>, stored: &Stored) -> Option<Bytes> {
 ///
 /// # Errors
 /// 500 if a stored object does not fit the schema.
-pub(super) async fn list(shown: &Kind, page: ListPage, pace: &mut Pace) -> Result<Response<Body>, Status> {
+pub(super) async fn list(shown: &Kind, page: Arc<ListPage>, pace: &mut Pace) -> Result<Response<Body>, Status> {
     let (key, mut items_bytes) = (message_key(shown), 0);
     for item in &page.items {
         items_bytes += if let Some(message) = item.encoding(key).filter(|message| !message.is_empty()) {
@@ -105,7 +106,7 @@ pub(super) async fn list(shown: &Kind, page: ListPage, pace: &mut Pace) -> Resul
     let bytes = head.len() + items_bytes;
     let list = List {
         head: head.as_slice().into(),
-        items: page.items,
+        items: Arc::unwrap_or_clone(page).items,
         format: Format::Protobuf(key),
         bytes,
         size_hint: SizeHint::with_exact(bytes as u64),
