@@ -259,7 +259,7 @@ impl Client {
                 Some(owner) => Either::Left(self.calls.acquire_for(owner).await),
                 None => Either::Right(self.calls.acquire().await),
             };
-            let response = self.exchange(registry, request, true).await?;
+            let response = self.exchange(registry, self.authority(), request, true).await?;
             *self.responded.lock() = Some(Instant::now());
             if !response.status().is_success() {
                 return Err(Error::Status(response.status()));
@@ -286,21 +286,28 @@ impl Client {
     }
 
     /// Sends a request whose URI is a path with a query. The caller limits the time and the number of such requests.
-    pub async fn send(&self, registry: &Registry, request: Request<Bytes>) -> Result<Response<Body>, Error> {
+    /// New connections through a tunnel take turns by their `owner`.
+    pub async fn send(
+        &self,
+        registry: &Registry,
+        owner: &str,
+        request: Request<Bytes>,
+    ) -> Result<Response<Body>, Error> {
         let may_repeat = request.method().is_safe();
         self.target.refresh(Some(registry)).await?;
-        self.exchange(Some(registry), request, may_repeat).await
+        self.exchange(Some(registry), owner, request, may_repeat).await
     }
 
     /// Opens a connection that is not shared, for upgrades.
-    pub async fn connect(&self, registry: &Registry) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
+    pub async fn connect(&self, registry: &Registry, owner: &str) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
         self.target.refresh(Some(registry)).await?;
-        self.dial(Some(registry), &self.target.choose(Some(registry)).await?).await
+        self.dial(Some(registry), owner, &self.target.choose(Some(registry)).await?).await
     }
 
     async fn exchange(
         &self,
         registry: Option<&Registry>,
+        owner: &str,
         mut request: Request<Bytes>,
         may_repeat: bool,
     ) -> Result<Response<Body>, Error> {
@@ -313,13 +320,14 @@ impl Client {
                 outcome => return Ok(outcome?),
             }
         }
-        let stream = self.dial(registry, &address).await?;
+        let stream = self.dial(registry, owner, &address).await?;
         Ok(Connection::new(address, stream).await?.send(request, &self.pool).await?)
     }
 
     async fn dial(
         &self,
         registry: Option<&Registry>,
+        owner: &str,
         (host, port, node): &Address,
     ) -> Result<Bounded<TlsStream<Yielding<Io>>>, Error> {
         let (connector, name) = self.tls()?;
@@ -327,7 +335,7 @@ impl Client {
         let connect = async {
             let addresses = self.resolver.resolve(host, *port).await.map_err(failed)?;
             if let (Some(registry), Some(node), [address]) = (registry, node, &addresses[..])
-                && let Some(tunneled) = registry.tunnels.dial(self.authority(), node, address.to_string()).await
+                && let Some(tunneled) = registry.tunnels.dial(owner, node, address.to_string()).await
             {
                 return api_streams::tls::connect(&connector, name, tunneled.map_err(failed)?)
                     .await

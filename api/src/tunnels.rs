@@ -108,8 +108,8 @@ impl Tunnels {
 
     /// Connects to a target on a node. `None` if the node has no tunnel that works.
     ///
-    /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook or an
-    /// extension API server.
+    /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook or the
+    /// checks of an extension API server.
     pub(crate) async fn dial(&self, owner: &str, node: &str, target: String) -> Option<io::Result<Io>> {
         let agent = self.agents.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
         let (caller, connection) = oneshot::channel();
@@ -119,6 +119,14 @@ impl Tunnels {
             connection.await.ok()
         };
         timeout(DIAL_TIMEOUT, dialed).await.ok()?
+    }
+
+    /// Acts as the agent of a node until the next connection is requested, and returns the owner of that request.
+    #[cfg(test)]
+    pub(crate) async fn next_owner(&self, node: &str) -> String {
+        let agent = self.register(node);
+        let _present = Arc::clone(&agent.spares);
+        agent.waiting.lock().await.recv().await.expect("the agent has the sender").owner
     }
 
     fn register(&self, node: &str) -> Arc<Agent> {

@@ -49,12 +49,13 @@ pub(crate) async fn serve(
             false => RequestBody::boxed(Full::new(read_counted(cx, body).await?)),
         };
         request.headers_mut().insert(HOST, extension.client.authority().try_into().map_err(forward::unreachable)?);
-        let stream = extension.client.connect(registry).await.map_err(forward::unreachable)?;
+        let stream = extension.client.connect(registry, cx.user.owner()).await.map_err(forward::unreachable)?;
         let reply = client::send(Box::new(stream), request.map(|()| body.streamed())).await;
         upgrade::relay(head, reply.map_err(forward::unreachable)?)?
     } else {
         let body = read_counted(cx, body).await?;
-        let response = extension.client.send(registry, request.map(|()| body)).await.map_err(forward::unreachable)?;
+        let sent = extension.client.send(registry, cx.user.owner(), request.map(|()| body));
+        let response = sent.await.map_err(forward::unreachable)?;
         client::forwarded(response).map_err(forward::unreachable)?.map(Body::boxed)
     };
     // kube-apiserver does not record these bodies, so audit policies have no exceptions for the credentials that extensions issue.

@@ -36,6 +36,35 @@ async fn a_service_is_called_at_its_endpoint() {
 }
 
 #[tokio::test]
+async fn forwarded_requests_wait_for_a_tunnel_in_the_queue_of_their_user() {
+    let server = Server::start().await;
+    let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
+    server.post("/api/v1/namespaces/default/services", &service).await.expect(201);
+    let slice = json!({"metadata": {"name": "a", "labels": {"kubernetes.io/service-name": "hook"}}, "addressType": "IPv4",
+        "ports": [{"port": 443}], "endpoints": [{"addresses": ["10.0.0.1"], "nodeName": "n"}]});
+    server.post("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", &slice).await.expect(201);
+    let registry = server.handlers.registry();
+    for (group, resource) in [("", "services"), ("discovery.k8s.io", "endpointslices")] {
+        registry.kinds().stored(group, resource).unwrap().store().unwrap().catch_up().await.unwrap();
+    }
+    let config = json!({"service": {"namespace": "default", "name": "hook"}, "insecureSkipTLSVerify": true});
+    let client = crate::outbound::Client::of(&config);
+    for owner in ["watcher", "reader"] {
+        let forward = async {
+            match owner {
+                "watcher" => client.connect(registry, owner).await.map(drop),
+                _ => client.send(registry, owner, ::http::Request::default()).await.map(drop),
+            }
+        };
+        tokio::select! {
+            biased;
+            queued = registry.tunnels.next_owner("n") => assert_eq!(queued, owner),
+            outcome = forward => panic!("the tunnel was not used: {outcome:?}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn large_endpoint_slices_are_decoded_once_and_in_turns() {
     const SLICES: usize = 16;
     let server = Server::start().await;
@@ -53,7 +82,7 @@ async fn large_endpoint_slices_are_decoded_once_and_in_turns() {
     }
     let client = crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": "hook"}}));
     for takes_turns in [true, false] {
-        let (connected, polls) = count_polls(client.connect(registry)).await;
+        let (connected, polls) = count_polls(client.connect(registry, "jane")).await;
         assert_eq!(connected.map(drop).unwrap_err().to_string(), r#"no endpoints available for service "hook""#);
         assert_eq!(polls >= SLICES, takes_turns, "{polls} polls");
     }
@@ -89,7 +118,7 @@ async fn the_last_endpoints_of_a_webhook_are_used_while_the_store_fails() {
     for (name, last_error) in [("hook", "dial tcp 127.0.0.1:1"), ("kubernetes", "from the store")] {
         let client =
             crate::outbound::Client::of(&json!({"service": {"namespace": "default", "name": name, "port": 1}}));
-        let error = async |server: &Server| client.connect(server.handlers.registry()).await.err().unwrap();
+        let error = async |server: &Server| client.connect(server.handlers.registry(), "jane").await.err().unwrap();
         assert!(error(&failing).await.is_of_the_store());
         assert!(!error(&healthy).await.is_of_the_store());
         let error = error(&failing).await.to_string();
