@@ -13,6 +13,7 @@ mod delete_collection;
 mod evict;
 pub mod form;
 mod info;
+pub(crate) mod kept;
 pub mod kind;
 pub(crate) mod lane;
 mod list;

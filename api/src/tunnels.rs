@@ -108,8 +108,8 @@ impl Tunnels {
 
     /// Connects to a target on a node. `None` if the node has no tunnel that works.
     ///
-    /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook or the
-    /// checks of an extension API server.
+    /// Connections are made one after another, and their owners take turns. An owner is a user ([`UserInfo::owner`]), a webhook, or the
+    /// availability monitor of an APIService.
     pub(crate) async fn dial(&self, owner: &str, node: &str, target: String) -> Option<io::Result<Io>> {
         let agent = self.agents.lock().get(node).filter(|agent| agent.is_present()).cloned()?;
         let (caller, connection) = oneshot::channel();

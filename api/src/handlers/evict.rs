@@ -33,7 +33,7 @@ impl Call<'_> {
         }
         let wanted = DeleteOptions::from_body(wanted)?;
         cx.dry_run |= wanted.dry_run;
-        let status = self.registry().evict(self.kind, &cx, self.name(), &wanted).await?;
+        let status = self.registry().evict(self.kind, &cx, self.cx.connection.as_deref(), self.name(), &wanted).await?;
         self.success(StatusCode::CREATED, &status)
     }
 }

@@ -4,10 +4,10 @@ use super::negotiate::{self, Encoding, View};
 use super::pace::Pace;
 use super::reply::CONVERTED_AT_ONCE_BYTES_MAX;
 use super::{Call, list_body, partial, pretty, protobuf, table};
-use crate::http::body::Kept;
 use crate::http::usage::WorkingBytes;
 use crate::http::{Body, Query, respond};
 use crate::registry::form::Form;
+use crate::registry::kept;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::{Response, StatusCode};
 use api_machinery::field::{Error, ErrorList, Path};
@@ -16,7 +16,6 @@ use api_machinery::partial::MetaVersion;
 use api_machinery::status::Status;
 use api_storage::{ListOptions, ListPage, ListRevision};
 use bytes::BytesMut;
-use std::sync::Arc;
 
 const EXACT: &str = "Exact";
 const NOT_OLDER_THAN: &str = "NotOlderThan";
@@ -73,11 +72,7 @@ impl Call<'_> {
         if is_plain && !self.form.is_some_and(Form::parses) {
             return Ok(respond::with_body(StatusCode::OK, list_body::objects(self.shown, page)));
         }
-        // The objects can be replaced while the list waits for its turns, so they are measured until it is complete.
-        let page = Arc::new(page);
-        if let Some(connection) = &self.cx.connection {
-            connection.keep(Arc::<ListPage>::downgrade(&page));
-        }
+        let page = kept::measured(self.cx.connection.as_deref(), page);
         let mut pace = Pace::new(self.shown, Some(self));
         let json = match output.view {
             View::Object if output.encoding == Encoding::Protobuf => {
@@ -116,12 +111,6 @@ impl Call<'_> {
             self.registry().wait_for_turn(&self.cx.user).await;
         }
         self.list_as(output, json, items)
-    }
-}
-
-impl Kept for ListPage {
-    fn kept_bytes(&self) -> usize {
-        ListPage::kept_bytes(self)
     }
 }
 

@@ -9,16 +9,12 @@ use api_machinery::list::{self, ListMeta};
 use api_storage::{ListPage, Stored};
 use bytes::{BufMut, BytesMut};
 use http_body::SizeHint;
-use rand::Rng;
 use std::sync::Arc;
 
 /// Usual maximum length of a list without its items.
 const HEAD_BYTES: usize = 256;
 /// Bytes by which an item can be shorter than its `json_bytes_max`: kind and apiVersion are omitted.
 const ITEM_DIFFERENCE_BYTES_MAX: usize = 256;
-
-/// Items that are measured to estimate the memory of a list.
-const MEASURED_ITEMS_MAX: usize = 64;
 
 /// The list as a body.
 pub(super) fn objects(kind: &Kind, page: ListPage) -> Body {
@@ -98,21 +94,10 @@ impl ItemForm {
     }
 }
 
-/// Estimated memory that references to these objects keep.
-pub(super) fn kept_bytes(items: &[Arc<Stored>]) -> usize {
-    sampled_sum(items, MEASURED_ITEMS_MAX, Stored::kept_bytes)
-}
-
-/// Estimates the sum of `measure` over all items. The samples are random, because a client could put small objects at known positions.
-pub(super) fn sampled_sum<T>(items: &[T], samples_max: usize, measure: impl Fn(&T) -> usize) -> usize {
-    let step = items.len().div_ceil(samples_max).max(1);
-    let mut random = rand::rng();
-    items.chunks(step).map(|part| part.len() * measure(&part[random.random_range(0..part.len())])).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::registry::kept::{MEASURED_ITEMS_MAX, kept_bytes};
     use api_storage::{ContinueKey, NewObject, Resource, Storage};
     use serde_json::json;
     use store_client::MemoryStore;

@@ -1,11 +1,12 @@
 //! The frames of a list in JSON or protobuf. They are generated while they are sent, so that a large list is never in memory twice.
 
 use super::frame_size::{FRAME_BYTES, FrameSize};
-use super::list_body::{ItemForm, items_bytes_max, kept_bytes};
+use super::list_body::{ItemForm, items_bytes_max};
 use crate::http::body::Kept;
 use crate::http::segments::{SEGMENT_BYTES, SegmentKey, Segmented};
 use crate::http::{Body, BoxError, respond};
 use crate::registry::Kind;
+use crate::registry::kept::kept_bytes;
 use api_machinery::list;
 use api_machinery::schema::protobuf;
 use api_storage::{EncodingKey, Stored};

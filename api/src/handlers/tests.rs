@@ -20,6 +20,7 @@ mod limits;
 mod logs;
 mod many_items;
 mod notations;
+mod old_versions;
 mod parity;
 mod patches;
 mod permissions;

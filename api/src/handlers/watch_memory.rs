@@ -1,7 +1,7 @@
 //! The memory of the events that a watch has taken, while they wait for a turn, a conversion or the client.
 
-use super::list_body::sampled_sum;
 use crate::http::body::Kept;
+use crate::registry::kept::sampled_sum;
 use api_storage::{Watch, WatchItem};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};

@@ -1,6 +1,7 @@
 //! Deletes all objects that match a selector, page by page, with the rules for single deletions.
 
 use super::Registry;
+use super::kept;
 use super::kind::Kind;
 use super::options::DeleteOptions;
 use super::strategy::Cx;
@@ -46,11 +47,13 @@ impl Registry {
             outcome => outcome,
         };
         let delete_pages = async {
-            let (mut deleted, counted) = (Vec::new(), WorkingBytes::new(connection, 0));
+            let mut deleted = Vec::new();
             loop {
                 let mut page = self.list_page(cx.user, connection, kind, list.clone(), selected).await?;
-                counted.add(page.kept_bytes());
+                let counted = WorkingBytes::new(connection, page.kept_bytes());
                 self.show_page(cx.user, kind, &mut page).await?;
+                drop(counted);
+                let page = kept::measured(connection, page);
                 for item in &page.items {
                     if deletions.len() >= DELETIONS_MAX {
                         defer_size_error(deletions.next().await.unwrap_or(Ok(())))?;
@@ -61,15 +64,16 @@ impl Registry {
                     defer_size_error(outcome)?;
                 }
                 if is_limited {
-                    return Ok::<_, Status>(page);
+                    return Ok::<_, Status>(Arc::unwrap_or_clone(page));
                 }
-                deleted.extend(page.items);
-                match page.continue_token {
+                let (token, resource_version) = (page.continue_token.clone(), page.resource_version);
+                deleted.push(page);
+                match token {
                     // The token determines the revision of the next page.
                     Some(token) => (list.continue_token, list.revision) = (Some(token), ListRevision::Consistent),
                     None => {
-                        let resource_version = page.resource_version;
-                        return Ok(ListPage { items: deleted, resource_version, ..ListPage::default() });
+                        let items = deleted.into_iter().flat_map(|page| Arc::unwrap_or_clone(page).items).collect();
+                        return Ok(ListPage { items, resource_version, ..ListPage::default() });
                     }
                 }
             }

@@ -10,6 +10,7 @@ use super::options::DeleteOptions;
 use super::strategy::Cx;
 use super::update::Part;
 use crate::admission::{self, Operation};
+use crate::http::usage::Usage;
 use api_machinery::meta;
 use api_machinery::status::{Details, Status, reason};
 use api_machinery::value;
@@ -27,11 +28,19 @@ impl Registry {
     /// # Errors
     /// 429 if the budget does not allow the eviction now; otherwise the Status that kube-apiserver returns in the same case.
     /// An error, such as the deadline, can leave the budget reduced and the condition set. The disruption controller reverts both.
-    pub async fn evict(&self, kind: &Kind, cx: &Cx<'_>, name: &str, options: &DeleteOptions) -> Result<Status, Status> {
+    pub(crate) async fn evict(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        connection: Option<&Usage>,
+        name: &str,
+        options: &DeleteOptions,
+    ) -> Result<Status, Status> {
         for attempt in 1.. {
             let pod = self.pod_to_evict(kind, cx, name).await?;
             if pod.state == State::Running {
-                return self.evict_guarded(kind, cx, name, &pod, options).await;
+                let budgets = self.budgets_of(cx, connection, &pod.stored).await?;
+                return self.evict_guarded(kind, cx, name, &pod, &budgets, options).await;
             }
             // A pod that is still pending may become ready, and then its budget applies.
             let pinned = if pod.state == State::Over { options.clone() } else { pinned(options, &pod) };
@@ -69,10 +78,10 @@ impl Registry {
         cx: &Cx<'_>,
         name: &str,
         pod: &Pod,
+        budgets: &[budget::Budget],
         options: &DeleteOptions,
     ) -> Result<Status, Status> {
-        let budgets = self.budgets_of(cx, &pod.stored).await?;
-        let budget = match &budgets[..] {
+        let budget = match budgets {
             [] => return self.disrupt(kind, cx, name, options).await.map(|()| success()),
             [budget] => budget,
             _ => {

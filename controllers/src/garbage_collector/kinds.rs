@@ -46,7 +46,7 @@ impl Kinds {
         self.0.lock().insert(name(&kind), Entry { kind, watch: None, list: Some(list), added: Instant::now() });
     }
 
-    /// Completes a discovery with the known resources of `gaps`, the group versions for which it has failed. Their objects still
+    /// Adds the known resources of the group versions whose discovery failed (`gaps`) to `served`. Their objects still
     /// exist, and orphaning needs them. All versions of such a resource stay as they are, so that only one is preferred.
     pub(super) fn fill_gaps(&self, mut served: Vec<Kind>, gaps: &[String]) -> Vec<Kind> {
         let resource = |kind: &Kind| (kind.resource.group.clone(), kind.resource.plural.clone());

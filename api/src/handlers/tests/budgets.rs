@@ -181,22 +181,6 @@ async fn others_can_use_the_slow_lane_between_the_large_budgets_of_an_eviction()
 }
 
 #[tokio::test]
-async fn the_large_budgets_of_an_eviction_count_toward_the_memory_of_requests() {
-    let server = start(&["p"], 1).await;
-    for name in ["large-a", "large-b"] {
-        let mut large = budget(name);
-        large["metadata"]["annotations"] = json!({"a": "x".repeat(200_000)});
-        server.post(BUDGETS, &large).await.expect(201);
-    }
-    let memory = server.handlers.registry().memory();
-    let all = memory.reserve(server.user.owner(), 4 * api_machinery::codec::DECODED_BYTES_MAX).unwrap();
-    let (path, body) = (format!("{PODS}/p/eviction"), eviction("p", json!({})));
-    server.post(&path, &body).await.expect(429);
-    drop(all);
-    server.post(&path, &body).await.expect(201);
-}
-
-#[tokio::test]
 async fn only_the_first_ready_condition_counts_for_an_eviction() {
     let server = start(&["p"], 0).await;
     let conditions = ["False", "True"].map(|status| json!({"type": "Ready", "status": status}));

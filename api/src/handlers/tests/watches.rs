@@ -505,29 +505,6 @@ async fn the_result_of_a_deletion_counts_for_the_memory_while_it_waits_for_the_l
     assert!(is_all_free());
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_list_that_waits_counts_the_objects_that_are_replaced_meanwhile() {
-    let server = Server::start().await;
-    let mut large = map("a");
-    large["data"] = json!({"k": "x".repeat(900_000)});
-    server.post(MAPS, &large).await.expect(201);
-    let request = Request::get(MAPS).header("accept", "application/json;as=Table;g=meta.k8s.io;v=v1");
-    let request = request.body(RequestBody::boxed(Full::new(Bytes::new()))).expect("a request");
-    let info = RequestInfo::new(request.method(), request.uri()).expect("a path");
-    let (mut cx, usage) = (RequestContext::new(info, Arc::clone(&server.user)), Arc::new(Usage::default()));
-    cx.connection = Some(Arc::clone(&usage));
-    // Waits for the cache.
-    server.get(MAPS).await.expect(200);
-    let _slots = server.handlers.registry().lane().fill();
-    let mut waiting = Box::pin(server.handlers.serve(&cx, request));
-    assert!(tokio::time::timeout(Duration::from_secs(1), &mut waiting).await.is_err());
-    assert!(usage.memory_bytes() < 100_000, "the cache has the same object");
-    server.delete(&format!("{MAPS}/a")).await.expect(200);
-    server.get(MAPS).await.expect(200);
-    // The cache keeps recent changes, too, so the list has only a share of the object.
-    assert!(usage.memory_bytes() > 100_000, "{}", usage.memory_bytes());
-}
-
 #[tokio::test]
 async fn watches_of_metadata_in_protobuf_start_in_turns() {
     const REQUESTS: usize = 25;

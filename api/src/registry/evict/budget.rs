@@ -2,10 +2,11 @@
 //! controller of budgets corrects it after the deletion.
 
 use crate::admission;
-use crate::registry::Registry;
+use crate::filters::deadline;
+use crate::http::usage::{Usage, unless_closed};
 use crate::registry::strategy::Cx;
 use crate::registry::update::Part;
-use api_machinery::codec::DECODED_BYTES_MAX;
+use crate::registry::{Registry, kept};
 use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
@@ -34,14 +35,17 @@ pub(super) struct Budget {
 }
 
 impl Registry {
-    /// The budgets whose selector matches the pod.
-    pub(super) async fn budgets_of(&self, cx: &Cx<'_>, pod: &Stored) -> Result<Vec<Budget>, Status> {
+    /// The budgets whose selector matches the pod. Those that are replaced during a wait count as memory of `connection`.
+    pub(super) async fn budgets_of(
+        &self,
+        cx: &Cx<'_>,
+        connection: Option<&Usage>,
+        pod: &Stored,
+    ) -> Result<Vec<Budget>, Status> {
         let Some(kind) = self.kinds().stored("policy", "poddisruptionbudgets") else { return Ok(Vec::new()) };
         let options = ListOptions { namespace: Some(cx.namespace.to_owned()), ..ListOptions::default() };
         let page = kind.store()?.list(options).await.map_err(|error| kind.status(&error, ""))?;
-        // The budgets can be replaced while this request waits for the lane. Capped, so that an idle server accepts any eviction.
-        let bytes: usize = page.items.iter().map(|item| item.json_bytes_max()).sum();
-        let _memory = self.memory().reserve(cx.user.owner(), bytes.min(DECODED_BYTES_MAX))?;
+        let page = kept::measured(connection, page);
         let mut budgets = Vec::new();
         let mut add_if_matching = |item: &Arc<Stored>| {
             let budget = item.decode().map_err(|error| kind.status(&error, item.name()))?;
@@ -54,7 +58,9 @@ impl Registry {
             Ok(())
         };
         for batch in batches(&page.items) {
-            admission::with_rules(self, cx, &page.items, || batch.iter().try_for_each(&mut add_if_matching)).await?;
+            let decode =
+                admission::with_rules(self, cx, &page.items, || batch.iter().try_for_each(&mut add_if_matching));
+            unless_closed(connection, decode).await.ok_or_else(deadline::timed_out)??;
         }
         Ok(budgets)
     }
