@@ -131,23 +131,17 @@ impl Connections {
     pub(crate) fn enforce(&self) {
         self.budgets.remove_unused();
         let table = self.table.lock();
-        let excess = |count: usize, max: usize| if count > max { count - max + max / SPARE_PART } else { 0 };
         let open = || table.open.values().filter(|open| !open.usage.is_closed());
 
         let unauthenticated = || open().filter(|open| open.usage.user().is_none());
         close_quiet(unauthenticated(), excess(unauthenticated().count(), self.limits.unauthenticated));
-        let limit_unauthenticated = |measure: fn(&Usage) -> usize, max: usize| {
-            let used: usize = unauthenticated().map(|open| measure(&open.usage)).sum();
-            close_largest(unauthenticated(), excess(used, max), measure);
-        };
-        limit_unauthenticated(Usage::running, self.limits.requests / UNAUTHENTICATED_REQUESTS_PART);
-        limit_unauthenticated(Usage::memory_bytes, self.limits.unauthenticated_memory_bytes);
+        close_largest(unauthenticated(), Usage::running, self.limits.requests / UNAUTHENTICATED_REQUESTS_PART);
+        close_largest(unauthenticated(), Usage::memory_bytes, self.limits.unauthenticated_memory_bytes);
 
         close_quiet(open(), excess(open().count(), self.limits.connections));
-        let sum = |measure: fn(&Usage) -> usize| open().map(|open| measure(&open.usage)).sum();
-        close_largest(open(), excess(sum(Usage::running), self.limits.requests), Usage::running);
-        close_largest(open(), excess(sum(Usage::memory_bytes), self.limits.memory_bytes), Usage::memory_bytes);
-        if sum(Usage::table_bytes) > TABLE_BYTES_MAX {
+        close_largest(open(), Usage::running, self.limits.requests);
+        close_largest(open(), Usage::memory_bytes, self.limits.memory_bytes);
+        if open().map(|open| open.usage.table_bytes()).sum::<usize>() > TABLE_BYTES_MAX {
             close_large_tables(open());
         }
     }
@@ -182,6 +176,11 @@ impl Connections {
     }
 }
 
+/// The amount that must be closed for a limit; see [`SPARE_PART`].
+fn excess(used: usize, max: usize) -> usize {
+    if used > max { used - max + max / SPARE_PART } else { 0 }
+}
+
 /// Closes this many connections. Those of the client with the most connections come first, then those that have been idle
 /// for longest. Unauthenticated ones count as idle since they were opened. Otherwise a stranger could protect old ones with
 /// requests, and the handshakes of new clients would be closed instead.
@@ -189,7 +188,7 @@ fn close_quiet<'a>(open: impl Iterator<Item = &'a Open>, count: usize) {
     if count == 0 {
         return;
     }
-    let mut open = measured(open, |_| 1);
+    let mut open = with_client_sums(open.map(|open| (open, 1)));
     open.sort_by_cached_key(|Measured { open, of_client, .. }| {
         let idle = if open.usage.user().is_some() { open.usage.idle() } else { Some(open.usage.age()) };
         (Reverse(*of_client), idle.is_none(), Reverse(idle.unwrap_or_else(|| open.usage.age())))
@@ -197,13 +196,16 @@ fn close_quiet<'a>(open: impl Iterator<Item = &'a Open>, count: usize) {
     open.into_iter().take(count).for_each(|one| one.open.close());
 }
 
-/// Closes connections until they account for this amount of what `measure` returns. Those of the client with the largest sum
-/// come first, then the largest.
-fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, amount: usize, measure: fn(&Usage) -> usize) {
+/// Closes connections if the sum of what `measure` returns exceeds `max`. Those of the client with the largest sum come first,
+/// then the largest.
+fn close_largest<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usize, max: usize) {
+    // Measured only once. Memory is estimated from random samples, and other clients must not pay for a too high estimate.
+    let usages: Vec<_> = open.map(|open| (open, measure(&open.usage))).collect();
+    let amount = excess(usages.iter().map(|(_, used)| used).sum(), max);
     if amount == 0 {
         return;
     }
-    let mut open = measured(open, measure);
+    let mut open = with_client_sums(usages.into_iter());
     open.retain(|one| one.used > 0);
     open.sort_by_key(|one| (Reverse(one.of_client), Reverse(one.used)));
     let mut closed = 0;
@@ -238,9 +240,9 @@ struct Measured<'a> {
     of_client: usize,
 }
 
-fn measured<'a>(open: impl Iterator<Item = &'a Open>, measure: fn(&Usage) -> usize) -> Vec<Measured<'a>> {
+fn with_client_sums<'a>(usages: impl Iterator<Item = (&'a Open, usize)>) -> Vec<Measured<'a>> {
     // The client is read only once, because another thread changes it at the first authenticated request.
-    let all: Vec<_> = open.map(|open| (open, open.client(), measure(&open.usage))).collect();
+    let all: Vec<_> = usages.map(|(open, used)| (open, open.client(), used)).collect();
     let mut totals: HashMap<Client<&str>, usize> = HashMap::new();
     for (_, client, used) in &all {
         *totals.entry(*client).or_default() += used;

@@ -91,6 +91,23 @@ async fn above_the_memory_limit_the_largest_connections_of_the_largest_client_ar
 }
 
 #[tokio::test]
+async fn an_estimate_that_is_too_high_once_closes_no_connection_of_another_client() {
+    struct Estimate(Mutex<usize>);
+    impl crate::http::body::Kept for Estimate {
+        fn kept_bytes(&self) -> usize {
+            std::mem::take(&mut *self.0.lock())
+        }
+    }
+    let connections = Arc::new(Connections::new(LIMITS));
+    let [other, sampled] = ["a", "b"].map(|user| open(&connections, address(1), Some(user), 1));
+    other[0].usage().hold(1);
+    let estimate = Arc::new(Estimate(Mutex::new(2 * LIMITS.memory_bytes)));
+    sampled[0].usage().keep(Arc::<Estimate>::downgrade(&estimate));
+    connections.enforce();
+    assert_eq!([closed(&other), closed(&sampled)], [0, 1]);
+}
+
+#[tokio::test]
 async fn the_input_of_unauthenticated_connections_has_a_limit_of_its_own() {
     let connections = Arc::new(Connections::new(LIMITS));
     let known = open(&connections, address(1), Some("a"), 1);
