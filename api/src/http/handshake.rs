@@ -21,16 +21,18 @@ pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Arc<Usag
     tls.accept(Socket {
         tcp: Yielding::new(tcp),
         handshake_memory: Arc::downgrade(&memory),
-        usage_until_authenticated: Some(Arc::clone(usage)),
+        usage: Arc::clone(usage),
+        is_adapted_to_user: false,
     })
     .await
 }
 
-/// A TCP stream that counts its input during the handshake, and removes the limit of unsent data for administrators.
+/// A TCP stream that counts its encrypted input, and removes the limit of unsent data for administrators.
 pub(super) struct Socket {
     tcp: Yielding<TcpStream>,
     handshake_memory: Weak<WorkingBytes>,
-    usage_until_authenticated: Option<Arc<Usage>>,
+    usage: Arc<Usage>,
+    is_adapted_to_user: bool,
 }
 
 impl Socket {
@@ -40,11 +42,9 @@ impl Socket {
 
     /// Exempts `system:masters` from the limit of unsent data.
     fn adapt_to_user(&mut self) -> io::Result<()> {
-        let usage = self.usage_until_authenticated.take_if(|usage| usage.user().is_some());
-        match usage.as_deref().and_then(Usage::user) {
-            Some(user) if user.in_group(MASTERS) => api_streams::remove_unsent_limit(self.tcp.get_ref()),
-            _ => Ok(()),
-        }
+        let Some(user) = self.usage.user().filter(|_| !self.is_adapted_to_user) else { return Ok(()) };
+        self.is_adapted_to_user = true;
+        if user.in_group(MASTERS) { api_streams::remove_unsent_limit(self.tcp.get_ref()) } else { Ok(()) }
     }
 }
 
@@ -53,8 +53,9 @@ impl AsyncRead for Socket {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buf))?;
         let bytes = buf.filled().len() - before;
-        if let Some(memory) = self.handshake_memory.upgrade() {
-            memory.add(INPUT_COPIES * bytes);
+        match self.handshake_memory.upgrade() {
+            Some(memory) => memory.add(INPUT_COPIES * bytes),
+            None => self.usage.received_encrypted(bytes),
         }
         Poll::Ready(Ok(()))
     }
@@ -100,8 +101,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (tcp, _) = listener.accept().await.unwrap();
-        let mut socket =
-            Socket { tcp: Yielding::new(tcp), handshake_memory: Weak::new(), usage_until_authenticated: None };
+        let mut socket = Socket {
+            tcp: Yielding::new(tcp),
+            handshake_memory: Weak::new(),
+            usage: Arc::default(),
+            is_adapted_to_user: false,
+        };
         let (input, mut buffer) = (vec![0_u8; 8 << 20], [0_u8; 4096]);
         let receive = async {
             let mut unread_bytes = input.len();
@@ -130,7 +135,8 @@ mod tests {
             let mut socket = Socket {
                 tcp: Yielding::new(tcp),
                 handshake_memory: Weak::new(),
-                usage_until_authenticated: Some(Arc::clone(&usage)),
+                usage: Arc::clone(&usage),
+                is_adapted_to_user: false,
             };
             let mut is_limited = async || {
                 socket.write_all(b"x").await.unwrap();

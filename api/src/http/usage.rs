@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+/// rustls buffers this much of an incomplete message, such as a key update.
+const ENCRYPTED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum input that the HTTP parser keeps while a request is incomplete.
 const INPUT_BYTES_MAX: usize =
     super::connection::HEADER_BYTES_MAX as usize + super::connection::FRAME_BYTES_MAX as usize;
@@ -73,6 +75,8 @@ pub(crate) struct Usage {
     input_bytes: AtomicUsize,
     /// Bytes that arrived before the first authenticated request.
     unauthenticated_bytes: AtomicUsize,
+    /// Encrypted bytes that arrived after the handshake and since the last decrypted ones.
+    encrypted_bytes: AtomicUsize,
     /// All bytes that arrived.
     received_bytes: AtomicUsize,
     sent_bytes: AtomicUsize,
@@ -127,6 +131,7 @@ impl Default for Usage {
             kept: Mutex::default(),
             input_bytes: AtomicUsize::default(),
             unauthenticated_bytes: AtomicUsize::default(),
+            encrypted_bytes: AtomicUsize::default(),
             received_bytes: AtomicUsize::default(),
             sent_bytes: AtomicUsize::default(),
             unread_bodies: Mutex::default(),
@@ -281,7 +286,8 @@ impl Usage {
             Some(_) => self.input_bytes.load(Relaxed).min(INPUT_BYTES_MAX).max(self.bytes_since_unread_body()),
         };
         let retained = self.retained_bytes.load(Relaxed) + self.output_growth_bytes.load(Relaxed);
-        self.held_bytes() + self.kept_bytes() + retained + input + output
+        let encrypted = self.encrypted_bytes.load(Relaxed).min(ENCRYPTED_BYTES_MAX);
+        self.held_bytes() + self.kept_bytes() + retained + encrypted + input + output
     }
 
     /// Bytes that arrived before the first authenticated request.
@@ -289,8 +295,16 @@ impl Usage {
         self.unauthenticated_bytes.load(Relaxed)
     }
 
+    /// Counts encrypted input until [`Self::received`] shows that its message is complete.
+    pub(super) fn received_encrypted(&self, bytes: usize) {
+        self.encrypted_bytes.fetch_add(bytes, Relaxed);
+    }
+
     /// Counts bytes that arrived. Returns false if the client sent too much without authentication.
     pub(crate) fn received(&self, bytes: usize) -> bool {
+        if bytes > 0 {
+            self.encrypted_bytes.store(0, Relaxed);
+        }
         self.received_bytes.fetch_add(bytes, Relaxed);
         self.input_bytes.fetch_add(bytes, Relaxed);
         self.user().is_some()

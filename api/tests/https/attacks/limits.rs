@@ -79,6 +79,20 @@ async fn the_input_of_a_stalled_handshake_counts_as_memory() {
     assert!(started.elapsed().as_secs() < HANDSHAKE_DEADLINE_SECONDS);
 }
 
+#[tokio::test]
+async fn an_incomplete_record_after_the_handshake_counts_as_memory() {
+    let (ca, limits) = (Ca::new("ca"), Limits { unauthenticated_memory_bytes: 12_000, ..Limits::default() });
+    let (address, _, _supervisor) = listen(&ca, limits, Arc::new(Hello)).await;
+    let mut stream = Dial::new(&ca, None).tls(address).await.expect("TLS");
+    // After this response the server has completed the handshake.
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("sent");
+    stream.read_u8().await.expect("a response");
+    // Most of an encrypted record of 16 KiB.
+    stream.get_mut().0.write_all(&[vec![23_u8, 3, 3, 0x40, 0], vec![0; 15_000]].concat()).await.expect("sent");
+    let closed = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut Vec::new())).await.is_ok();
+    assert!(closed, "the connection must end before it is idle for too long");
+}
+
 // proves: OP-02
 #[tokio::test]
 async fn many_idle_connections_do_not_block_other_clients() {
