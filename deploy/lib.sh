@@ -105,6 +105,8 @@ version = "0.0.0"
 edition = "2024"
 [dependencies]
 librocksdb-sys = { version = "=$version", default-features = false, features = ["lz4", "zstd", "bindgen-runtime", "static"] }
+[lints.cargo]
+unused_dependencies = "allow"
 [profile.release]
 debug = false
 [workspace]

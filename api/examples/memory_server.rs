@@ -33,7 +33,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         service_account_issuer: "https://kubernetes.default.svc.cluster.local".to_owned(),
         access: Default::default(),
         service_account_audiences: Vec::new(),
-        service_account_signing_key_pem: rcgen::KeyPair::generate()?.serialize_pem().into(),
+        service_account_signing_key_pem: rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?
+            .serialize_pem()
+            .into(),
         service_cidr: "10.96.0.0/16".parse()?,
         node_port_range: 30_000..=32_767,
         reserved_ports: Vec::new(),

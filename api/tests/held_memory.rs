@@ -57,7 +57,7 @@ impl Server {
         let authorizer = Arc::new(Authorizer::default());
         let registry = Arc::new(Registry::new(api::resources::TABLE, &storage, authorizer, &settings));
         api::bootstrap::run(&registry, None).await.expect("bootstrapped");
-        let key = rcgen::KeyPair::generate().expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let signing_key = SigningKey::from_pem(key.serialize_pem().as_bytes()).expect("a key");
         let objects = Arc::new(LiveObjects::new(registry.kinds()).expect("stored"));
         let tokens = Tokens::new("https://issuer".into(), Vec::new(), signing_key, objects);

@@ -52,7 +52,9 @@ async fn get_list_and_watch_decode_no_stored_object() {
     let authorizer = Arc::new(Authorizer::default());
     let registry = Arc::new(Registry::new(api::resources::TABLE, &storage, authorizer, &settings));
     api::bootstrap::run(&registry, None).await.expect("bootstrapped");
-    let key = SigningKey::from_pem(rcgen::KeyPair::generate().expect("a key").serialize_pem().as_bytes());
+    let key = SigningKey::from_pem(
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_pem().as_bytes(),
+    );
     let objects = Arc::new(LiveObjects::new(registry.kinds()).expect("stored"));
     let tokens = Tokens::new("https://issuer".into(), Vec::new(), key.expect("a key"), objects);
     let handlers = Handlers::new(registry, Arc::new(tokens), None, CancellationToken::new());

@@ -111,7 +111,8 @@ fn signature(content: &str, id: &str, token: &str) -> Option<String> {
     // New nodes compare the text, so the order of the fields matters.
     let header = encode(format!("{{\"alg\":\"HS256\",\"kid\":{}}}", json!(id)).as_bytes());
     let message = format!("{header}.{}", encode(content.as_bytes()));
-    let signature = crypto::sign(message.as_bytes(), &EncodingKey::from_secret(token.as_bytes()), Algorithm::HS256);
+    let signature =
+        crypto::sign(message.as_bytes(), &EncodingKey::from_secret(token.as_bytes()).ok()?, Algorithm::HS256);
     signature.ok().map(|signature| format!("{header}..{signature}"))
 }
 

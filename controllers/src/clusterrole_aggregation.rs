@@ -3,7 +3,6 @@
 
 use crate::Context;
 use crate::objects::name;
-use api_client::key::escape;
 use api_client::selector::matches_labels;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
@@ -41,7 +40,7 @@ pub fn start(context: &Context) {
 async fn write(client: Client, role: &ClusterRole, rules: &[PolicyRule]) -> Result<(), kube::Error> {
     let patch = json!({ "metadata": { "resourceVersion": role.metadata.resource_version }, "rules": rules });
     let roles: Api<ClusterRole> = Api::all(client);
-    match roles.patch(&escape(name(&role.metadata)), &PatchParams::default(), &Patch::Merge(patch)).await {
+    match roles.patch(name(&role.metadata), &PatchParams::default(), &Patch::Merge(patch)).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         outcome => outcome.map(drop),
     }

@@ -8,7 +8,6 @@ use crate::Context;
 use crate::discover;
 use crate::objects::{created, ignore_gone_or_changed, name};
 use api_client::errors::is_too_large;
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, lists};
 use jiff::Timestamp;
@@ -93,7 +92,7 @@ impl Migration {
                 // An object that another client has written since the list is migrated already.
                 let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": version } }));
                 let api = self.api(kind, Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty()));
-                match api.patch_metadata(&escape(&key.name), &PatchParams::default(), &patch).await {
+                match api.patch_metadata(&key.name, &PatchParams::default(), &patch).await {
                     // Encryption makes objects larger. A retry would fail again, and never reach the later objects.
                     Err(Error::Api(status)) if is_too_large(&status) => too_large = too_large.or(Some(key)),
                     Err(Error::Api(status)) if is_denied_as_gone_or_changed(&status) => return Err(Error::Api(status)),

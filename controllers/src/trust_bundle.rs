@@ -28,7 +28,7 @@ pub fn start(context: &Context) {
 /// Writes the current bundle, then deletes the others of the signer.
 async fn publish(context: Context, api: Api<ClusterTrustBundle>) -> Result<Next, kube::Error> {
     let (pem, bundles) = (context.options.root_ca_pem.borrow().clone(), context.informers.trust_bundles.index());
-    let current = format!("{}:{}", SIGNER.replace('/', ":"), &format!("{:x}", Sha256::digest(&pem))[..24]);
+    let current = format!("{}:{}", SIGNER.replace('/', ":"), &hex::encode(Sha256::digest(&pem))[..24]);
     let stored = bundles.get(&Key::new("", &current));
     let mut wanted = stored.as_deref().cloned().unwrap_or_default();
     wanted.metadata.name = Some(current.clone());

@@ -182,7 +182,7 @@ impl HollowOptions {
         let name_prefix = if is_dns1123_label(&format!("{readable}{}", u32::MAX)).is_empty() {
             readable
         } else {
-            format!("hollow-{:.10x}-", Sha256::digest(name))
+            format!("hollow-{}-", hex::encode(&Sha256::digest(name)[..5]))
         };
         Self { name_prefix, ..Self::default() }
     }

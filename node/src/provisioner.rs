@@ -9,7 +9,6 @@ mod plan;
 use crate::container_setup::storage::make_folder;
 use crate::files::tree;
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::volumes::{FINALIZER, class_of_claim, node_of_volume};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue, Recorder};
@@ -105,7 +104,7 @@ impl Provisioner {
         let Some(node) = node_of_claim(claim) else { return Ok(Next::Wait) };
         let Some(root) = self.nodes.get(node) else { return Ok(Next::Wait) };
         let classes: Api<StorageClass> = Api::all(self.client.clone());
-        let class = classes.get(&escape(class_of_claim(claim))).await?;
+        let class = classes.get(class_of_claim(claim)).await?;
         if class.provisioner != NAME {
             // The annotation with the name of the provisioner was not written by the controller, but by a user.
             return Ok(Next::Wait);

@@ -16,7 +16,7 @@ mod tests;
 pub(crate) use piece::Piece;
 use recent::RecentRevisions;
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use prometheus::Histogram;
 use std::io;
 use std::path::Path;
@@ -439,6 +439,8 @@ impl State {
             entry.changes = pending.into_changes();
             probe::applied(position, commands, &entry.changes, mvcc.meta());
             self.recent.record(Some(position), &mvcc);
+            // Waiting readers come first. With a backlog, the next entry would otherwise take the lock again and again.
+            RwLockWriteGuard::unlock_fair(mvcc);
         }
         self.position.write().last = Some(position);
         if compacted {
@@ -464,6 +466,7 @@ impl State {
             batch.commit()?;
             probe::applied(position, &[], &[], mvcc.meta());
             self.recent.record(Some(position), &mvcc);
+            RwLockWriteGuard::unlock_fair(mvcc);
         }
         let mut current = self.position.write();
         current.last = Some(position);

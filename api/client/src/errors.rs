@@ -23,6 +23,16 @@ pub fn ignore_too_large(written: Result<(), kube::Error>) -> Result<(), kube::Er
     }
 }
 
+/// True if kube has not sent a request because no object can have this name, such as one with `/` or `%`.
+pub fn is_invalid_name(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::BuildRequest(kube::core::request::Error::Validation(_)))
+}
+
+/// Treats an object with an impossible name as missing. A name from a reference can be any text, and a retry would fail, too.
+pub fn none_if_invalid_name<T>(read: Result<Option<T>, kube::Error>) -> Result<Option<T>, kube::Error> {
+    read.or_else(|error| if is_invalid_name(&error) { Ok(None) } else { Err(error) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

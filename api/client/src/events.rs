@@ -3,7 +3,6 @@
 
 mod correlate;
 
-use crate::key::escape;
 use crate::{Poster, metrics};
 use correlate::{Correlator, Decision};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -244,7 +243,7 @@ async fn repeat(poster: &Poster, mut event: Event, name: String, count: i32, now
         event.count = Some(count);
         json!({ "count": count, "lastTimestamp": Time(now), "message": event.message })
     };
-    match events.patch(&escape(&name), &PatchParams::default(), &Patch::Merge(patch)).await {
+    match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => {}
         // The event has expired.
         Err(kube::Error::Api(status)) if status.code == 404 => create(poster, &event).await,

@@ -32,13 +32,3 @@ impl fmt::Display for Key {
         }
     }
 }
-
-/// Encodes a user's text for a path segment or a query.
-///
-/// kube puts names into URLs as they are. Without this, a reference to `?watch=1` or `web/proxy/PATH` would change the request.
-pub fn escape(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
-    text.bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
-}

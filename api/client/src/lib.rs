@@ -27,6 +27,7 @@ pub mod testing;
 pub mod volumes;
 pub mod worker;
 
+pub use api_machinery::addresses::parse_cidr;
 pub use budget::Budget;
 pub use cached::Cached;
 pub use events::Recorder;

@@ -182,7 +182,7 @@ pub fn unrecognized(expected_kind: &str, error: &DecodeError, body: &[u8]) -> St
         None => "<empty>".to_string(),
         Some(b'{') => format!("{}{more}", String::from_utf8_lossy(shown)),
         Some(_) => {
-            let hex: String = shown.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = hex::encode(shown);
             format!("{hex}{more}")
         }
     };

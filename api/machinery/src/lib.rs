@@ -5,6 +5,7 @@
 //!
 //! Modules in reading order:
 
+pub mod addresses;
 pub mod amounts;
 pub mod apply;
 pub mod cel;

@@ -95,6 +95,7 @@ fn bodies() {
         // After a key that is a number, the parser keeps the rest of the document.
         filled("1: 0\nb:\n", "- a\n", ""),
         format!("{{1{}}}", (0..124_000).map(|number| format!(",a{number}")).collect::<String>()),
+        format!("{{~{}}}", (0..124_000).map(|number| format!(",a{number}")).collect::<String>()),
         filled("a: b\n", "\t#\n", ""),
         format!("a:\n{}  b: {}", "#\n".repeat(100), below_keys("<<", &"a,".repeat(50_000))),
         // It keeps another copy for each such key, or merge key, around a value.
@@ -104,6 +105,11 @@ fn bodies() {
         format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(16_000), below_keys("<<", &"*a ,".repeat(300))),
         below_keys("<<", &format!("\"\\t{}\",", "x".repeat(3_000_000))),
         format!("%TAG !t! {}\n--- {}", "x".repeat(1_000), below_keys("<<", &"!t!a a,".repeat(3_500))),
+        {
+            let handle = format!("!{}!", "t".repeat(1_000));
+            let items = format!("{handle}a a,").repeat(100);
+            format!("%TAG {handle} x\n---\na: &a [{items}]\n1: 0\n{}", "b: *a\n".repeat(1_200))
+        },
         format!("a: &a {}\nb:\n{}", "x".repeat(16_000), "- *a\n".repeat(900)),
         format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(1_000_000), below_keys("<<", "*a ,*a ,*a ,")),
         format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(3_000_000), below_keys("*a ", "")),

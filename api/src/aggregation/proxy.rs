@@ -80,7 +80,7 @@ pub(super) fn identify(user: &UserInfo, headers: &mut HeaderMap) -> Option<()> {
         headers.remove(name);
     }
     let mut add = |name: &str, text: &str| {
-        let value = HeaderValue::try_from(text).ok().filter(|_| text.trim() == text)?;
+        let value = HeaderValue::from_bytes(text.as_bytes()).ok().filter(|_| text.trim() == text)?;
         headers.try_append(HeaderName::try_from(name).ok()?, value).ok()
     };
     add(USER, &user.name)?;
@@ -115,10 +115,11 @@ mod tests {
         for group in [" system:masters", "a\r\nX-Remote-Group: system:masters"] {
             assert_eq!(identify(&UserInfo::new("u", [group]), &mut HeaderMap::new()), None);
         }
-        let user = UserInfo { extra: [("a.io/b".into(), vec!["c".into()])].into(), ..UserInfo::new("u", ["g"]) };
+        let user = UserInfo { extra: [("a.io/b".into(), vec!["c".into()])].into(), ..UserInfo::new("José", ["g"]) };
         let mut headers = HeaderMap::new();
         identify(&user, &mut headers).unwrap();
         assert_eq!(headers["x-remote-extra-a.io%2fb"], "c");
+        assert_eq!(headers[USER].as_bytes(), "José".as_bytes());
     }
 
     #[tokio::test(start_paused = true)]

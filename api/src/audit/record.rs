@@ -63,6 +63,7 @@ impl Record {
     ///
     /// # Errors
     /// kube-apiserver's response if the event could not be written and the log must be complete.
+    #[expect(clippy::result_large_err, reason = "the caller returns this response at once")]
     pub(crate) async fn received(&self) -> Result<(), Response<Body>> {
         if self.write(Stage::RequestReceived, || {}).await {
             if !self.is_renewal {

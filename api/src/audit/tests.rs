@@ -255,7 +255,7 @@ async fn the_event_of_an_unauthenticated_request_is_short() {
 
 /// A server that writes an audit log.
 fn config(audit: AuditConfig) -> Config {
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
     let (cert_pem, key_pem) = (certificate.pem().into_bytes(), key.serialize_pem().into_bytes());
     Config {

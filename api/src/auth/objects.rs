@@ -385,7 +385,10 @@ mod tests {
     async fn with_account() -> (Arc<LiveObjects>, Tokens) {
         let storage = Storage::new(Arc::new(store_client::MemoryStore::new()), ContinueKey::new(b"test"));
         let objects = Arc::new(LiveObjects::new(&Kinds::new(crate::resources::TABLE, &storage)).unwrap());
-        let key = SigningKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+        let key = SigningKey::from_pem(
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem().as_bytes(),
+        )
+        .unwrap();
         let tokens = Tokens::new("issuer".to_owned(), Vec::new(), key, objects.clone());
         let account =
             json!({"metadata": {"name": "bot", "namespace": "n", "uid": "1"}, "secrets": [{"name": "listed"}]});

@@ -145,7 +145,7 @@ impl ClientCa {
 fn user(subject: ClientSubject, der: &[u8]) -> UserInfo {
     let mut user = UserInfo::new(subject.name, subject.groups);
     user.uid = subject.uid.unwrap_or_default();
-    let fingerprint: String = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
+    let fingerprint = hex::encode(Sha256::digest(der));
     user.extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("X509SHA256={fingerprint}")]);
     user
 }
@@ -167,7 +167,7 @@ mod tests {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, "test-ca");
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let der = params.self_signed(&key).expect("signs").der().clone();
         Ca { issuer: Issuer::new(params, key), der }
     }
@@ -183,7 +183,7 @@ mod tests {
         params.extended_key_usages = vec![usage];
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = params.signed_by(&key, &ca.issuer).expect("signs");
         Peer::new(SocketAddr::from(([127, 0, 0, 1], 1)), vec![certificate.der().clone()])
     }
@@ -212,7 +212,8 @@ mod tests {
         ] {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::OrganizationName, group);
-            let certificate = params.signed_by(&KeyPair::generate().unwrap(), &ca.issuer).unwrap();
+            let certificate =
+                params.signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &ca.issuer).unwrap();
             let peer = Peer::new(SocketAddr::from(([127, 0, 0, 1], 1)), vec![certificate.into()]);
             let user = verifier.authenticate(&peer).ok().map(|user| user.expect("has a name"));
             assert_eq!(user.as_ref().map(|user| user.groups[0].as_str()), wanted);
@@ -274,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_client_is_rejected_after_its_root_or_intermediate_has_expired() {
-        let (root, key) = (ca(), KeyPair::generate().expect("a key"));
+        let (root, key) = (ca(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(2021, 1, 1);
@@ -323,7 +324,8 @@ mod tests {
             (IsCa::NoCa, KeyCertSign, ClientAuth, false),
         ] {
             let case = format!("{is_ca:?}, {usage:?}, {purpose:?}");
-            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+            let (mut params, key) =
+                (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
             params.is_ca = is_ca;
             params.key_usages = vec![usage];
             params.extended_key_usages = vec![purpose];
@@ -337,7 +339,8 @@ mod tests {
 
     /// A CA that `parent` has signed, or a root.
     fn custom_ca(name: &str, parent: Option<&Ca>, change: impl FnOnce(&mut CertificateParams)) -> Ca {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let (mut params, key) =
+            (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         change(&mut params);
@@ -419,7 +422,8 @@ mod tests {
         for (uid, is_valid) in [("u", true), ("", false)] {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), uid);
-            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let certificate =
+                params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
             assert_eq!(ClientSubject::from_der(certificate.der()).is_ok(), is_valid);
         }
     }

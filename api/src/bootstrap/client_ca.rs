@@ -145,7 +145,11 @@ mod tests {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(not_after_year, 1, 1);
-        params.self_signed(&KeyPair::generate().expect("a key")).expect("signed").der().clone()
+        params
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
+            .expect("signed")
+            .der()
+            .clone()
     }
 
     #[test]

@@ -212,7 +212,7 @@ impl Version {
                 digest.update(part);
                 digest.update([0]);
             }
-            digest.finalize()[..FINGERPRINT_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+            hex::encode(&digest.finalize()[..FINGERPRINT_BYTES])
         })
     }
 

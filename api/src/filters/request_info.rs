@@ -357,7 +357,7 @@ fn resource_verb(method: &Method) -> Verb {
 }
 
 /// The segments of a path; none for `/`.
-fn split(path: &str) -> smallvec::SmallVec<[Span; 10]> {
+fn split(path: &str) -> smallvec::SmallVec<Span, 10> {
     let start = path.len() - path.trim_start_matches('/').len();
     let end = path.trim_end_matches('/').len().max(start);
     let mut spans = smallvec::SmallVec::new();

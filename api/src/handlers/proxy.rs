@@ -142,7 +142,7 @@ fn names_html(headers: &HeaderMap, name: HeaderName) -> bool {
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, url: String) {
-    headers.insert(name, HeaderValue::try_from(url).expect("a URL has no control characters"));
+    headers.insert(name, HeaderValue::try_from(url.into_bytes()).expect("a URL has no control characters"));
 }
 
 struct Rewritten {
@@ -177,5 +177,17 @@ impl http_body::Body for Rewritten {
         ready!(this.turn.poll_join_next(cx));
         let piece = this.input.split_to(this.input.len().min(TURN_BYTES));
         Poll::Ready(Some(Ok(Frame::data(page.push(&piece).into()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_of_a_redirect_may_contain_utf8() {
+        let mut headers = HeaderMap::new();
+        set(&mut headers, LOCATION, "/?q=é".to_owned());
+        assert_eq!(headers[LOCATION].as_bytes(), "/?q=é".as_bytes());
     }
 }

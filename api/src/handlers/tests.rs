@@ -127,7 +127,7 @@ impl Server {
         let settings = Settings { service_cidr: "10.96.0.0/24".parse().expect("a range"), node_ports: 30_000..=30_099 };
         let registry = Arc::new(change(Registry::new(resources::TABLE, &storage, authorizer, &settings)));
         bootstrap::run(&registry, None).await.expect("bootstrapped");
-        let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_pem();
         let key = SigningKey::from_pem(key.as_bytes()).expect("a key");
         let tokens = Tokens::new(
             "https://issuer".into(),

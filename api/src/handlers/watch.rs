@@ -12,7 +12,7 @@ use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::status::Status;
 use api_storage::{WatchOptions, WatchStart};
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 
 use super::{Call, Handlers};
 use api_storage::{ResourceStore, Storage, WatchOptions};
-use rand::Rng;
+use rand::RngExt;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

@@ -114,7 +114,7 @@ pub(super) async fn serve<S: Service>(
             }
             let (service, peer, upgraded) = (Arc::clone(&service), Arc::clone(&peer), Arc::clone(&upgraded));
             let headers = peer.usage.hold_headers(request.headers());
-            let request = request.map(|body| RequestBody::incoming(body, is_http2, Arc::clone(&peer.usage)));
+            let request = request.map(|body| RequestBody::incoming(body, Arc::clone(&peer.usage)));
             let usage = Arc::clone(&peer.usage);
             let attempt = unauthenticated.as_ref().and_then(Unauthenticated::attempt);
             // Boxed, because hyper keeps the memory of this future until the body ends, which for a watch takes an hour.

@@ -119,8 +119,11 @@ mod tests {
             TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
         let mut roots = rustls::RootCertStore::empty();
         roots.add(pair.cert.der().clone()).unwrap();
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let client = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let client = rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let (near, far) = tokio::io::duplex(SOCKET_BYTES);
         let (server, client) = tokio::join!(
             TlsAcceptor::from(server_config(&material, &[]).unwrap()).accept(near),

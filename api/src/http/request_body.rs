@@ -4,12 +4,9 @@ use crate::http::body::{BoxError, BoxedBody};
 use crate::http::connection::STREAM_WINDOW_BYTES;
 use crate::http::usage::{HeldBytes, UnreadBody, Usage};
 use bytes::{Bytes, BytesMut};
-use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
 /// Bytes that are read and discarded of a body above the limit. If more follow, the connection ends.
 pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -18,7 +15,7 @@ pub const DRAINED_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub struct RequestBody(State);
 
 enum State {
-    Incoming(ResetCheckedBody, UnreadBody),
+    Incoming(hyper::body::Incoming, UnreadBody),
     Boxed(BoxedBody),
     Read { outcome: Result<Bytes, ReadError>, _held: Option<HeldBytes> },
 }
@@ -39,11 +36,11 @@ pub enum ReadError {
 
 impl RequestBody {
     /// A body from a connection. It counts as memory of the connection before and while it is read.
-    pub(crate) fn incoming(body: hyper::body::Incoming, is_http2: bool, usage: Arc<Usage>) -> Self {
+    pub(crate) fn incoming(body: hyper::body::Incoming, usage: Arc<Usage>) -> Self {
         if http_body::Body::is_end_stream(&body) {
             return Self::default();
         }
-        Self(State::Incoming(ResetCheckedBody { body, is_http2 }, UnreadBody::new(usage)))
+        Self(State::Incoming(body, UnreadBody::new(usage)))
     }
 
     /// A body from a client in this process.
@@ -72,7 +69,7 @@ impl RequestBody {
                     let _held = &window;
                     unread.taken(frame.data_ref().map_or(0, Bytes::len));
                 });
-                Box::pin(counted)
+                Box::pin(counted.map_err(BoxError::from))
             }
         };
         body.map_err(std::io::Error::other).boxed_unsync()
@@ -119,34 +116,6 @@ impl Default for RequestBody {
 impl fmt::Debug for RequestBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RequestBody")
-    }
-}
-
-/// A body that fails if its HTTP/2 stream ends without END_STREAM. hyper reports a reset with NO_ERROR as a normal end.
-struct ResetCheckedBody {
-    body: hyper::body::Incoming,
-    /// With HTTP/1, hyper detects truncation itself, and `is_end_stream` stays false after a complete chunked body.
-    is_http2: bool,
-}
-
-impl http_body::Body for ResetCheckedBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if frame.is_none() && self.is_http2 && !self.body.is_end_stream() {
-            return Poll::Ready(Some(Err("the stream was reset".into())));
-        }
-        Poll::Ready(frame.map(|frame| frame.map_err(BoxError::from)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -224,6 +193,7 @@ mod tests {
     use super::*;
     use crate::auth::UserInfo;
     use futures::{FutureExt, StreamExt};
+    use http_body::Frame;
     use http_body_util::{Full, StreamBody};
     use hyper::body::Incoming;
     use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -317,7 +287,7 @@ mod tests {
         const INPUT_BYTES: usize = 100 << 20;
         let usage = Arc::new(Usage::default());
         usage.set_user(&Arc::new(UserInfo::new("a", ["g"])));
-        let waiting = RequestBody::incoming(incoming().await, false, Arc::clone(&usage));
+        let waiting = RequestBody::incoming(incoming().await, Arc::clone(&usage));
         assert!(usage.received(INPUT_BYTES));
         drop(usage.begin());
         assert!(usage.memory_bytes() >= INPUT_BYTES, "the request waits");
@@ -357,7 +327,7 @@ mod tests {
         let connection = builder.serve_connection(TokioIo::new(server), service);
         let reading = async {
             let body = bodies.recv().await.expect("the connection has the sender");
-            let body = RequestBody::incoming(body, true, Arc::default());
+            let body = RequestBody::incoming(body, Arc::default());
             client.write_all(last_frame).await.expect("there is space");
             if is_forwarded { BodyExt::collect(body.streamed()).await.is_ok() } else { body.read(10).await.is_ok() }
         };

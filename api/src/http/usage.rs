@@ -382,7 +382,7 @@ impl Usage {
 
     /// Subtracts received bytes that no longer belong to an incomplete request.
     pub(crate) fn consumed(&self, bytes: usize) {
-        let _ = self.input_bytes.fetch_update(Relaxed, Relaxed, |all| Some(all.saturating_sub(bytes)));
+        self.input_bytes.update(Relaxed, Relaxed, |all| all.saturating_sub(bytes));
     }
 
     /// Records that the socket accepts no bytes, or that it accepts some again.

@@ -133,7 +133,11 @@ mod tests {
 
     #[test]
     fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem().trim().replace('\n', " ");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem()
+            .trim()
+            .replace('\n', " ");
         let settings = Settings {
             ca_bundle: String::new(),
             is_insecure: true,
@@ -172,7 +176,10 @@ mod tests {
 
     #[test]
     fn a_server_is_rejected_after_its_root_has_expired() {
-        let (mut root, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().unwrap());
+        let (mut root, key) = (
+            rcgen::CertificateParams::default(),
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        );
         root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         root.distinguished_name.push(rcgen::DnType::CommonName, "root");
         let renewed = root.self_signed(&key).unwrap().pem();
@@ -192,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_trusted_certificate_that_is_no_ca_verifies_only_itself() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let [own, other] = ["own", "other"].map(|name| rcgen::CertificateParams::new([name.to_owned()]).unwrap());
         let trusted = own.self_signed(&key).unwrap();
         let forged = other.signed_by(&key, &rcgen::Issuer::from_params(&own, &key)).unwrap();

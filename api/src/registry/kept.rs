@@ -4,7 +4,7 @@
 use crate::http::body::Kept;
 use crate::http::usage::Usage;
 use api_storage::{ListPage, Stored};
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 
 /// Items that are measured to estimate the memory of a list.

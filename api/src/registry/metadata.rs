@@ -4,7 +4,7 @@ use crate::http::RequestContext;
 use api_machinery::meta;
 use api_machinery::time::format_seconds;
 use jiff::Timestamp;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Map, Value};
 
 /// Attempts to find a free name; kube-apiserver's value.

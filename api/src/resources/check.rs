@@ -4,6 +4,7 @@ mod notation;
 mod references;
 
 use crate::resources::value::{list, quantity, same, texts};
+use api_machinery::addresses::without_leading_zeros;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::quantity::Quantity;
 use api_machinery::schema::Schema;
@@ -237,19 +238,6 @@ pub(crate) fn canonical_ip(value: &str, path: &Path, errors: &mut ErrorList) {
 
 fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some())
-}
-
-/// The address without leading zeros in the numbers of its IPv4 part.
-fn without_leading_zeros(address: &str) -> String {
-    let (head, numbers) = address.split_at(address.rfind(':').map_or(0, |at| at + 1));
-    if !numbers.contains('.') {
-        return address.to_owned();
-    }
-    let trim = |number: &str| match number.trim_start_matches('0') {
-        "" if !number.is_empty() => "0".to_owned(),
-        number => number.to_owned(),
-    };
-    format!("{head}{}", numbers.splitn(5, '.').map(trim).collect::<Vec<_>>().join("."))
 }
 
 /// An address that can belong to a host: not unspecified, loopback or link-local.

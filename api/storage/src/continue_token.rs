@@ -9,7 +9,7 @@
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::{DecodeError, Engine};
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use store_types::KeyRange;
 
@@ -61,7 +61,7 @@ pub(crate) fn decode(key: &ContinueKey, range: &KeyRange, token: &str) -> Result
     let text = token.trim_end_matches('=');
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|error| {
         let at = match error {
-            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len() / 4 * 4,
         };
         invalid(&format!("illegal base64 data at input byte {at}"))

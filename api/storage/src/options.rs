@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Selectable fields of an object besides `metadata.name` and `metadata.namespace`, extracted by the caller.
-pub type Fields = SmallVec<[(&'static str, String); 3]>;
+pub type Fields = SmallVec<(&'static str, String), 3>;
 
 #[derive(Clone, Debug)]
 pub struct NewObject<'a> {

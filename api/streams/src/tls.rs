@@ -242,7 +242,10 @@ mod tests {
         let connector = TlsConnector::from(Arc::new(config));
         let own = rcgen::generate_simple_self_signed(["pod".to_owned()]).unwrap();
         for version in rustls::ALL_VERSIONS {
-            for (key, is_accepted) in [(&own.signing_key, true), (&rcgen::KeyPair::generate().unwrap(), false)] {
+            for (key, is_accepted) in [
+                (&own.signing_key, true),
+                (&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), false),
+            ] {
                 assert_eq!(handshake(&connector, version, own.cert.der().to_vec(), key).await.is_ok(), is_accepted);
             }
         }

@@ -65,7 +65,10 @@ async fn configured(store: Arc<dyn store_client::Store>, change: impl FnOnce(&mu
         service_account_issuer: "https://kubernetes.default.svc".to_owned(),
         access: Default::default(),
         service_account_audiences: Vec::new(),
-        service_account_signing_key_pem: rcgen::KeyPair::generate().expect("a key").serialize_pem().into(),
+        service_account_signing_key_pem: rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("a key")
+            .serialize_pem()
+            .into(),
         service_cidr: "10.96.0.0/16".parse().expect("a network"),
         node_port_range: 30_000..=32_767,
         reserved_ports: Vec::new(),

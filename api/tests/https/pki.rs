@@ -24,7 +24,7 @@ impl Ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let pem = params.self_signed(&key).expect("signs").pem();
         Self { issuer: Issuer::new(params, key), pem }
     }
@@ -48,7 +48,7 @@ impl Ca {
     }
 
     fn sign(&self, params: CertificateParams) -> Identity {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let cert_pem = params.signed_by(&key, &self.issuer).expect("signs").pem();
         Identity { cert_pem, key_pem: key.serialize_pem() }
     }

@@ -40,7 +40,7 @@ async fn the_url_of_the_keys_can_be_configured() {
 
 #[tokio::test]
 async fn the_use_of_a_long_lived_token_is_reported() {
-    let pem = rcgen::KeyPair::generate().expect("a key").serialize_pem();
+    let pem = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_pem();
     let key = SigningKey::from_pem(pem.as_bytes()).expect("P-256");
     let rules = "[{level: Metadata, omitStages: [RequestReceived]}]";
     let audited =

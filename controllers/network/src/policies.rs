@@ -271,5 +271,5 @@ fn part_names(policy: &Key) -> Vec<String> {
 
 /// A hash, because namespace and name together can be too long for a name.
 fn config_map_name(policy: &Key) -> String {
-    format!("{NAME_PREFIX}{:.32x}", Sha256::digest(policy.to_string()))
+    format!("{NAME_PREFIX}{}", hex::encode(&Sha256::digest(policy.to_string())[..16]))
 }

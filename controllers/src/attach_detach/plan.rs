@@ -56,7 +56,7 @@ impl Volume {
 
     /// The kubelet computes the same name.
     fn attachment_name(&self, node: &str) -> String {
-        format!("csi-{:x}", Sha256::digest(format!("{}{}{node}", self.handle, self.driver)))
+        format!("csi-{}", hex::encode(Sha256::digest(format!("{}{}{node}", self.handle, self.driver))))
     }
 
     /// True if the volume, which no pod has needed for `unneeded`, is unmounted or its node is given up.

@@ -8,7 +8,6 @@ use crate::discover::{self, Kind};
 use crate::objects::{charge_comparison, error_message, ignore_gone_or_changed, selected};
 use crate::{Context, Informers};
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
 use api_machinery::selector::LabelSelector;
@@ -109,10 +108,10 @@ impl Controller {
 
     /// The error is that of reading the Scale. All others are in the report.
     async fn sync(&self, key: &Key, kinds: &[Kind], report: &mut Report<'_>) -> Result<(), String> {
-        let (spec, name) = (&report.autoscaler.spec, escape(&report.autoscaler.spec.scale_target_ref.name));
+        let (spec, name) = (&report.autoscaler.spec, &report.autoscaler.spec.scale_target_ref.name);
         let kind = find_kind(kinds, &spec.scale_target_ref)?;
         let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &key.namespace, kind);
-        let scale = api.get_scale(&name).await.map_err(|error| error_message(&error))?;
+        let scale = api.get_scale(name).await.map_err(|error| error_message(&error))?;
         report.set(ABLE, true, ("SucceededGetScale", "the HPA controller was able to get the target's current scale"));
         let (current, minimum) = (replicas(&scale), spec.min_replicas.unwrap_or(1));
         let was_scaled_to_zero = report.stored(AT_ZERO, "True").is_some();
@@ -135,8 +134,8 @@ impl Controller {
         if desired != current {
             let event = format!("New size: {desired}; reason: {reason}");
             let outcome = match desired {
-                0 => self.scale_to_zero(&api, &name, scale, report).await,
-                _ => rescale(&api, &name, scale, desired).await,
+                0 => self.scale_to_zero(&api, name, scale, report).await,
+                _ => rescale(&api, name, scale, desired).await,
             };
             if let Err(error) = outcome.map_err(|error| error_message(&error)) {
                 report.event(Level::Warning, "FailedRescale", &format!("{event}; error: {error}"));

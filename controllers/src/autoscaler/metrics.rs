@@ -3,7 +3,6 @@
 use super::replicas::{Proposal, Sample, Workload, millis};
 use crate::discover::{self, Kind};
 use crate::objects::{error_message, selector_text};
-use api_client::key::escape;
 use api_client::lists;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
@@ -203,4 +202,14 @@ fn series(metric: &MetricIdentifier) -> Result<String, String> {
 
 fn value(item: &Value) -> Result<f64, &'static str> {
     item["value"].as_str().and_then(millis).ok_or("the value of the metric is not a quantity")
+}
+
+/// Encodes a user's text for a path segment or a query.
+///
+/// These URLs are built by hand. Without this, a name such as `?watch=1` or `web/proxy/PATH` would change the request.
+fn escape(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    text.bytes()
+        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .collect()
 }

@@ -3,7 +3,6 @@
 use super::plan::{self, Permission, Step};
 use crate::objects::{ignore_gone_or_changed, name, uid};
 use crate::{Context, SignError};
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use jiff::Timestamp;
@@ -45,11 +44,11 @@ pub(super) struct Controller {
 impl Controller {
     pub(super) async fn reconcile(&self, csr: &CertificateSigningRequest, now: Timestamp) -> Result<Next, kube::Error> {
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
-        let (own, deleted_at) = (escape(name(&csr.metadata)), plan::deleted_at(csr));
+        let (own, deleted_at) = (name(&csr.metadata), plan::deleted_at(csr));
         if deleted_at.is_some_and(|time| time <= now) {
             let exactly = Preconditions { uid: csr.metadata.uid.clone(), resource_version: None };
             let params = DeleteParams { preconditions: Some(exactly), ..DeleteParams::default() };
-            ignore_gone_or_changed(api.delete(&own, &params).await)?;
+            ignore_gone_or_changed(api.delete(own, &params).await)?;
             return Ok(Next::Wait);
         }
         let mut new = csr.clone();
@@ -64,11 +63,11 @@ impl Controller {
                 let Some(granted) = self.granted(csr, &permissions).await? else { return Ok(Next::Retry) };
                 let condition = condition("Approved", "AutoApproved", granted.message.to_owned(), now);
                 status.conditions.get_or_insert_default().push(condition);
-                api.replace_subresource("approval", &own, &PostParams::default(), &new).await
+                api.replace_subresource("approval", own, &PostParams::default(), &new).await
             }
             Step::Fail(problem) => {
                 status.conditions.get_or_insert_default().push(failed(problem));
-                api.replace_status(&own, &PostParams::default(), &new).await
+                api.replace_status(own, &PostParams::default(), &new).await
             }
             Step::Sign(order) => {
                 match (self.context.options.sign_certificate)(&order) {
@@ -80,7 +79,7 @@ impl Controller {
                         return Ok(Next::Retry);
                     }
                 }
-                api.replace_status(&own, &PostParams::default(), &new).await
+                api.replace_status(own, &PostParams::default(), &new).await
             }
         };
         ignore_gone_or_changed(written)?;

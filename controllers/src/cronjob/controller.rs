@@ -4,8 +4,8 @@ use super::plan::{self, Observed, Plan, Start};
 use super::schedule;
 use crate::Context;
 use crate::objects::{controller_of, error_message, is_namespace_terminating, name, uid};
+use api_client::errors::none_if_invalid_name;
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
 use jiff::Timestamp;
@@ -129,7 +129,7 @@ impl Controller {
             if known.contains(uid.as_str()) {
                 continue;
             }
-            let live = api.get_metadata_opt(&escape(name)).await?;
+            let live = none_if_invalid_name(api.get_metadata_opt(name).await)?;
             if live.is_none_or(|job| job.metadata.uid.as_ref() != Some(uid)) {
                 missing.insert(uid.clone());
             }
@@ -216,7 +216,7 @@ impl Controller {
         let jobs: Api<Job> = self.api(cron_job);
         let preconditions = Preconditions { uid: job.uid.clone(), resource_version: None };
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
-        match jobs.delete(&escape(name(job)), &parameters).await {
+        match jobs.delete(name(job), &parameters).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
             Err(error) => {

@@ -168,7 +168,7 @@ fn timed_out(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp)
 /// The progress deadline in seconds; `None` if it is disabled (2^31 - 1).
 pub(super) fn deadline(deployment: &Deployment) -> Option<i64> {
     let seconds = deployment.spec.progress_deadline_seconds?;
-    Some(i64::from(seconds)).filter(|_| seconds != i32::MAX)
+    (seconds != i32::MAX).then_some(i64::from(seconds))
 }
 
 fn carry_failures(

@@ -5,8 +5,8 @@ use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name,
 use crate::pods::patch_condition_if;
 use crate::search::Search;
 use crate::{Context, discover};
+use api_client::errors::is_invalid_name;
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::selector::{matches_labels, may_match_labels, selector_size};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder};
@@ -144,12 +144,13 @@ impl Controller {
             let kind = discover::find(&kinds, &owner.api_version, &owner.kind)
                 .map_err(|_| format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version))?;
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, kind);
-            let scale = match api.get_scale(&escape(&owner.name)).await {
+            let scale = match api.get_scale(&owner.name).await {
                 Ok(scale) => scale,
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     self.check_scalable(kind).await?;
                     break;
                 }
+                Err(error) if is_invalid_name(&error) => break,
                 Err(error) => return Err(error_message(&error)),
             };
             if uid(&scale.metadata) != owner.uid {
@@ -213,9 +214,9 @@ impl Controller {
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
         let fresh = PodDisruptionBudget { status: Some(status), ..budget.clone() };
-        let own = escape(name(&budget.metadata));
+        let own = name(&budget.metadata);
         // After a conflict the watch shows the change of the API server, which triggers the next reconciliation.
-        ignore_gone_or_changed(api.replace_status(&own, &PostParams::default(), &fresh).await)
+        ignore_gone_or_changed(api.replace_status(own, &PostParams::default(), &fresh).await)
     }
 
     /// Resets the condition of a pod that was to be evicted but was not deleted.

@@ -6,8 +6,8 @@ use crate::Context;
 use crate::discover::{self, Kind};
 use crate::informers::on_metadata;
 use crate::objects::{has_finalizer, name, uid};
+use api_client::errors::is_invalid_name;
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, Recorder};
 use daemon::{OnError, TaskKind};
@@ -84,7 +84,7 @@ enum Found {
     Unseen,
     /// The server does not serve its kind at present.
     UnknownKind,
-    /// It is namespaced and cannot own a cluster-scoped object.
+    /// It is namespaced and cannot own a cluster-scoped object, or no object can have its name. The dependent stays.
     Invalid,
 }
 
@@ -349,6 +349,7 @@ impl Collector {
         let Some(api) = self.kinds.api(&self.client, &identity) else { return Ok(Found::UnknownKind) };
         let found = match read_owner(&api, &identity, read).await {
             Err(error) if discover::is_unserved(&error) => return Ok(unserved()),
+            Err(error) if is_invalid_name(&error) => return Ok(Found::Invalid),
             found => found?,
         };
         Ok(match found {
@@ -426,7 +427,7 @@ async fn live(api: &Api<DynamicObject>, identity: &Identity) -> Result<Option<Ob
 }
 
 async fn read_metadata(api: &Api<DynamicObject>, name: &str) -> Result<Option<ObjectMeta>, Error> {
-    match api.get_metadata(&escape(name)).await {
+    match api.get_metadata(name).await {
         // The object may exist in another version.
         Err(error) if discover::is_unserved(&error) => Err(error),
         Err(Error::Api(status)) if status.code == 404 => Ok(None),
@@ -442,11 +443,11 @@ async fn delete(api: &Api<DynamicObject>, read: &ObjectMeta, policy: Propagation
         preconditions: Some(Preconditions { uid: read.uid.clone(), resource_version }),
         ..DeleteParams::default()
     };
-    let mut outcome = api.delete(&escape(name(read)), &with(read.resource_version.clone())).await.map(drop);
+    let mut outcome = api.delete(name(read), &with(read.resource_version.clone())).await.map(drop);
     if matches!(&outcome, Err(Error::Api(status)) if status.code == 409) {
-        let now = api.get_metadata_opt(&escape(name(read))).await?.map(|now| now.metadata);
+        let now = api.get_metadata_opt(name(read)).await?.map(|now| now.metadata);
         if now.is_some_and(|now| now.uid == read.uid && now.owner_references == read.owner_references) {
-            outcome = api.delete(&escape(name(read)), &with(None)).await.map(drop);
+            outcome = api.delete(name(read), &with(None)).await.map(drop);
         }
     }
     ignore_gone(outcome)
@@ -461,9 +462,9 @@ async fn replace_list(
     old: Value,
     new: Value,
 ) -> Result<(), Error> {
-    let (name, params) = (escape(name(read)), PatchParams::default());
+    let (name, params) = (name(read), PatchParams::default());
     let metadata = json!({ "uid": read.uid, "resourceVersion": read.resource_version, field: new });
-    let mut outcome = api.patch_metadata(&name, &params, &Patch::Merge(json!({ "metadata": metadata }))).await;
+    let mut outcome = api.patch_metadata(name, &params, &Patch::Merge(json!({ "metadata": metadata }))).await;
     // The JSON patch is only the fallback: its `test` always fails if the stored list has a field that `ObjectMeta` drops, such as a null.
     if matches!(&outcome, Err(Error::Api(status)) if status.code == 409) {
         let path = format!("/metadata/{field}");
@@ -473,7 +474,7 @@ async fn replace_list(
             {"op": "replace", "path": path, "value": new},
         ]);
         let patch = Patch::<()>::Json(serde_json::from_value(operations).map_err(Error::SerdeError)?);
-        outcome = api.patch_metadata(&name, &params, &patch).await;
+        outcome = api.patch_metadata(name, &params, &patch).await;
     }
     ignore_gone(outcome.map(drop))
 }

@@ -5,7 +5,7 @@ use super::observed::{TRACKING, end_of, has_finalizer};
 use crate::objects::{controller_of, ignore_gone_or_changed, name, uid};
 use crate::pods::without_finalizer;
 use crate::{Context, Informers};
-use api_client::key::escape;
+use api_client::errors::none_if_invalid_name;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use daemon::Supervisor;
@@ -70,7 +70,8 @@ impl Orphans {
         if let Some(owner) = controller_of(&pod.metadata) {
             // The informer may not show a new Job yet.
             let jobs: Api<Job> = Api::namespaced(self.client.clone(), &key.namespace);
-            let live = jobs.get_opt(&escape(&owner.name)).await?.filter(|job| uid(&job.metadata) == owner.uid);
+            let live =
+                none_if_invalid_name(jobs.get_opt(&owner.name).await)?.filter(|job| uid(&job.metadata) == owner.uid);
             if live.is_some_and(|job| !is_own(&job) || end_of(&job).is_none()) {
                 return Ok(Next::Wait);
             }

@@ -5,7 +5,6 @@ use crate::Context;
 use crate::certificates::condition;
 use crate::informers::NODE_LEASES;
 use crate::objects::{annotation, ignore_gone_or_changed, name};
-use api_client::key::escape;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use jiff::Timestamp;
@@ -51,8 +50,8 @@ pub(super) async fn reconcile(client: &Client, csr: &CertificateSigningRequest) 
     let mut new = csr.clone();
     new.status.get_or_insert_default().conditions = Some(vec![decision]);
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let own = escape(name(&csr.metadata));
-    ignore_gone_or_changed(api.replace_subresource("approval", &own, &PostParams::default(), &new).await)
+    let own = name(&csr.metadata);
+    ignore_gone_or_changed(api.replace_subresource("approval", own, &PostParams::default(), &new).await)
 }
 
 /// Reserves a name by creating the node's Lease, which only one of several machines can do. The kubelet makes its Node the

@@ -24,7 +24,12 @@ fn request(user: Subject, signer: &str, subject: Subject, names: &[&str]) -> Cer
     params.distinguished_name.push(DnType::OrganizationName, subject.1);
     let purpose = if signer == KUBELET_SERVING { "server auth" } else { "client auth" };
     let mut csr = CertificateSigningRequest::default();
-    csr.spec.request.0 = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap().into();
+    csr.spec.request.0 = params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem()
+        .unwrap()
+        .into();
     csr.spec.signer_name = signer.to_owned();
     csr.spec.usages = Some(vec!["digital signature".to_owned(), purpose.to_owned()]);
     (csr.spec.username, csr.spec.groups) = (Some(user.0.to_owned()), Some(vec![user.1.to_owned()]));
@@ -79,7 +84,12 @@ fn a_padded_request_is_not_approved_automatically() {
         params.distinguished_name.push(DnType::OrganizationName, NODE.1);
         params.distinguished_name.push(DnType::OrganizationalUnitName, "x".repeat(padding_bytes));
         let mut csr = request(TOKEN, KUBELET_CLIENT, NODE, &[]);
-        csr.spec.request.0 = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap().into();
+        csr.spec.request.0 = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+            .pem()
+            .unwrap()
+            .into();
         assert_eq!([step(&csr).is_some(), signer::step(&csr) != signer::Step::Nothing], [is_approved; 2]);
     }
 }

@@ -3,7 +3,6 @@
 use super::plan::{self, Findings};
 use crate::discover::{self, Kind};
 use crate::objects::{error_message, ignore_gone_or_changed, name};
-use api_client::key::escape;
 use api_client::lists;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
@@ -140,7 +139,7 @@ async fn delete_each(api: &Api<DynamicObject>) -> Result<(), Error> {
     loop {
         let (objects, page) = lists::versions(api, &params).await?;
         for (key, _) in objects {
-            ignore_gone_or_changed(api.delete(&escape(&key.name), &DeleteParams::background()).await)?;
+            ignore_gone_or_changed(api.delete(&key.name, &DeleteParams::background()).await)?;
         }
         match page.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params = params.continue_token(&token),

@@ -4,6 +4,7 @@ use super::plan::Allocator;
 use crate::Context;
 use crate::objects::{ignore_gone_or_changed, uid};
 use api_client::events::Level;
+use api_client::parse_cidr;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
 use ipnet::IpNet;
@@ -79,7 +80,7 @@ async fn reconcile(nodes: Api<Node>, context: Context, state: Arc<Mutex<State>>,
 
 /// The ranges for the pods of a node.
 pub fn ranges(node: &Node) -> Vec<IpNet> {
-    node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten()).filter_map(|text| text.parse().ok()).collect()
+    node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten()).filter_map(|text| parse_cidr(text)).collect()
 }
 
 /// Simulated nodes invent the addresses of their pods, and thousands of them would leave no range for real ones.

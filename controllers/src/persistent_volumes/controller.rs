@@ -4,8 +4,8 @@ use super::binding::{bound_claim, bound_volume, claim_with_phase, unbound_volume
 use super::plan::{self, ClaimState, ClaimStep, VolumeStep};
 use crate::Context;
 use crate::objects::{created, ignore_gone_or_changed, name};
+use api_client::errors::none_if_invalid_name;
 use api_client::events::Level;
-use api_client::key::escape;
 use api_client::volumes::{self, FINALIZER, PROVISIONER, SELECTED_NODE, annotation, claim_of, node_of_volume};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
@@ -200,7 +200,7 @@ impl Controller {
     async fn lose(&self, claim: &PersistentVolumeClaim, reason: &str, message: &str) -> Result<(), kube::Error> {
         let volume = volumes::volume_name(claim);
         if !volume.is_empty()
-            && let Some(live) = self.volumes().get_opt(&escape(volume)).await?
+            && let Some(live) = none_if_invalid_name(self.volumes().get_opt(volume).await)?
             && plan::may_keep(claim, &live)
         {
             return self.bind(live, claim).await;
@@ -236,9 +236,9 @@ impl Controller {
                     Some(claim) => Some(claim),
                     // The volume may be deleted with its data, so that the server decides if the claim is gone.
                     None => {
-                        let api: Api<PersistentVolumeClaim> =
-                            Api::namespaced(self.client.clone(), &escape(&key.namespace));
-                        api.get_opt(&escape(&key.name)).await?.map(Arc::new)
+                        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
+                        // An invalid name does not prove that, so it stays an error.
+                        api.get_opt(&key.name).await?.map(Arc::new)
                     }
                 }
             }

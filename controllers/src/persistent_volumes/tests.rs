@@ -311,8 +311,18 @@ async fn the_name_of_a_volume_cannot_start_a_watch() {
     let context = testing::context(&server.client());
     context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
     let outcome = Controller::new(&context).reconcile(Key::new("a", "data")).await;
-    assert_eq!(server.requests()[0], "GET /api/v1/persistentvolumes/%3Fwatch%3D1");
+    assert_eq!(server.requests()[0], "GET /api/v1/persistentvolumes/%3Fwatch=1");
     assert_eq!(outcome.unwrap(), Next::Wait);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_is_not_released_because_the_name_of_its_claim_is_invalid() {
+    let mistyped = json!({"claimRef": {"namespace": "a", "name": "a/data", "uid": "u"}});
+    let server = Server::with([(VOLUME, volume(json!({}), mistyped))]);
+    let context = testing::context(&server.client());
+    context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
+    assert!(Controller::new(&context).reconcile(Key::new("", "disk")).await.is_err());
+    assert_eq!(server.writes(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,7 +332,7 @@ async fn the_namespace_of_a_claim_reference_cannot_start_a_watch() {
     let context = testing::context(&server.client());
     context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
     let outcome = Controller::new(&context).reconcile(Key::new("", "disk")).await;
-    assert_eq!(server.requests()[0], "GET /api/v1/namespaces/a%2Fpods%3Fwatch%3D1%26/persistentvolumeclaims/data");
+    assert_eq!(server.requests()[0], "GET /api/v1/namespaces/a%2Fpods%3Fwatch=1&/persistentvolumeclaims/data");
     assert_eq!(outcome.unwrap(), Next::Wait);
 }
 

@@ -5,7 +5,7 @@ use crate::objects::{annotation, controller_of, delete_exactly, has_finalizer, i
 use api_client::Key;
 use api_client::cached::unpack_claim;
 use api_client::devices::{FINALIZER, allocation, consumers};
-use api_client::key::escape;
+use api_client::errors::none_if_invalid_name;
 use api_client::worker::Next;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
@@ -65,10 +65,7 @@ impl Controller {
             return Ok(is_done(&pod));
         }
         // The informer may not show a new pod yet.
-        Ok(!Api::<Pod>::namespaced(self.client.clone(), namespace)
-            .get_opt(&escape(name))
-            .await?
-            .as_ref()
-            .is_some_and(is_same))
+        let live = Api::<Pod>::namespaced(self.client.clone(), namespace).get_opt(name).await;
+        Ok(!none_if_invalid_name(live)?.as_ref().is_some_and(is_same))
     }
 }

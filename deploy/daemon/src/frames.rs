@@ -34,6 +34,8 @@ pub const MEMORY_PER_INPUT_BYTE: usize = 2;
 pub const RESET_STREAM_BYTES: usize = 512;
 /// Upper bound for the concurrent streams of a connection. A server that uses [`Frames`] must not allow more.
 pub const OPEN_STREAMS_MAX: u32 = 100;
+/// Most memory of a decoded header block without headers. h2 reserves up to 96 entries, depending on the earlier blocks.
+const EMPTY_BLOCK_BYTES: usize = 11 * 1024;
 /// Size of a new input buffer of h2. It can grow to four times the length of a frame.
 const BUFFER_BYTES_MIN: usize = 8 * 1024;
 const BUFFER_PER_FRAME_BYTE: usize = 4;
@@ -67,6 +69,8 @@ pub struct Frames {
     /// True if the latest header block ends a stream that an earlier one has opened.
     is_trailer: bool,
     trailer_bytes: usize,
+    /// Number of trailer blocks, up to one for each stream that can be open.
+    trailer_blocks: u32,
     /// Upper bound for the open streams that `resets` does not cover yet.
     open_streams: u32,
     resets: usize,
@@ -85,6 +89,7 @@ impl Default for Frames {
             newest_stream: 0,
             is_trailer: false,
             trailer_bytes: 0,
+            trailer_blocks: 0,
             open_streams: 0,
             resets: 0,
         }
@@ -138,7 +143,7 @@ impl Frames {
     /// The most memory that these trailers need: each byte can be a whole header. h2 keeps them until the response has been sent, even
     /// if the body of the request was dropped.
     pub fn decoded_trailer_bytes(&self) -> usize {
-        self.trailer_bytes * HEADER_OVERHEAD_BYTES
+        self.trailer_bytes * HEADER_OVERHEAD_BYTES + self.trailer_blocks as usize * EMPTY_BLOCK_BYTES
     }
 
     /// Counts no more resets than streams. A client may send one for each DATA frame that arrives after it has cancelled a download.
@@ -154,6 +159,7 @@ impl Frames {
     fn count_trailers(&mut self, Head { kind, flags, stream, payload_bytes }: Head) {
         if kind == HEADERS {
             self.is_trailer = stream <= self.newest_stream && flags & END_STREAM != 0;
+            self.trailer_blocks = OPEN_STREAMS_MAX.min(self.trailer_blocks + u32::from(self.is_trailer));
             self.newest_stream = stream.max(self.newest_stream);
         }
         if self.is_trailer && matches!(kind, HEADERS | CONTINUATION) {
@@ -241,5 +247,16 @@ mod tests {
         assert_eq!(table_kibibytes(&[(HEADERS, 100), (DATA, 2000)].repeat(1000)), 110 * 8);
         assert_eq!(table_kibibytes(&[(DATA, FULL), (DATA, FULL), (HEADERS, 5)].repeat(200)), 110 * 64);
         assert_eq!(table_kibibytes(&[(HEADERS, FULL), (CONTINUATION, FULL)].repeat(100)), 200 * 32 + 3);
+    }
+
+    #[test]
+    fn empty_trailers_count_as_memory() {
+        let input = [&[b'x'; PREFACE_BYTES][..], &[0, 0, 0, HEADERS, END_HEADERS, 0, 0, 0, 1]].concat();
+        let trailers = [0, 0, 0, HEADERS, END_HEADERS | END_STREAM, 0, 0, 0, 1];
+        let mut frames = Frames::default();
+        for (mut sent, bytes) in [(&input[..], 0), (&trailers[..], EMPTY_BLOCK_BYTES)] {
+            while frames.next_head(&mut sent).is_some() {}
+            assert_eq!(frames.decoded_trailer_bytes(), bytes);
+        }
     }
 }

@@ -19,8 +19,11 @@ pub fn raftsman() -> Result<PathBuf> {
             .with_context(|| format!("RAFTSMAN_BINARY: {path:?} is not a file"));
     }
     let test = std::env::current_exe().context("failed to find the path of this test")?;
-    // The path of a test is TARGET/PROFILE/deps/NAME.
-    let target = test.ancestors().nth(3).context("this test is not in a target directory")?;
+    // cargo writes this file into the target directory.
+    let target = test
+        .ancestors()
+        .find(|folder| folder.join(".rustc_info.json").is_file())
+        .context("this test is not in a target directory")?;
     let built = ["release", "debug"].map(|profile| target.join(profile).join("raftsman"));
     match built.into_iter().find(|path| path.is_file()) {
         Some(path) => Ok(path),

@@ -178,7 +178,7 @@ impl Verify {
         let files = archive.files()?;
         let has_keys = attached::check(&files);
         let files: Vec<String> = files.into_iter().map(|file| file.name).collect();
-        let hash: String = archive.hash().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(archive.hash());
         let manifest = archive.manifest();
         let created = manifest.map(|manifest| i64::try_from(manifest.created_unix_seconds).unwrap_or(i64::MAX));
         let created = created.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());

@@ -125,7 +125,10 @@ mod tests {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-        let server = ServerConfig::builder().with_no_client_auth();
+        let server = ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let mut server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
         for is_insecure in [true, false] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -151,7 +154,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_uses_only_the_first_intermediates_of_an_api_server() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let [root, issuer] = ["root", "issuer"].map(|name| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -166,7 +169,10 @@ mod tests {
             [(INTERMEDIATES_MAX - 1, "server", true), (INTERMEDIATES_MAX, "server", false), (0, "other", false)];
         for ((before, name, want), has_ca) in cases.into_iter().flat_map(|case| [(case, true), (case, false)]) {
             let chain = [vec![leaf.clone()], vec![root.clone(); before], vec![issuer.clone()]].concat();
-            let server = ServerConfig::builder().with_no_client_auth();
+            let server = ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth();
             let server = server.with_single_cert(chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())).unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut config = Config::new(format!("https://{}", listener.local_addr().unwrap()).parse().unwrap());

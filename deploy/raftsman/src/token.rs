@@ -1,6 +1,6 @@
 //! `raftsman token`: the tokens with which agents join. They are bootstrap tokens of Kubernetes, stored as Secrets.
 
-use crate::join::{hash, hex, unhex};
+use crate::join::{hash, unhex};
 use crate::pki::Facts;
 use crate::{config, data_dir, https, kubeconfig, runtimes};
 use anyhow::{Context, Result, ensure};
@@ -170,7 +170,7 @@ fn is_part(text: &str, characters: usize) -> bool {
 impl fmt::Display for Token {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.bearer)?;
-        self.ca_hashes.iter().try_for_each(|ca_hash| write!(out, ".{}", hex(ca_hash)))
+        self.ca_hashes.iter().try_for_each(|ca_hash| write!(out, ".{}", hex::encode(ca_hash)))
     }
 }
 

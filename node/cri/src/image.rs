@@ -217,12 +217,7 @@ fn descriptor(media_type: &str, blob: &[u8]) -> serde_json::Value {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    let mut text = "sha256:".to_owned();
-    for byte in Sha256::digest(bytes) {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 fn architecture() -> &'static str {

@@ -8,8 +8,7 @@ use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{CNAME, OPT, PTR, RData, SOA, SRV, TXT};
 use simple_dns::{
-    CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, SimpleDnsError, TYPE,
-    header_buffer,
+    CLASS, Name, OPCODE, Packet, PacketFlag, QTYPE, Question, RCODE, ResourceRecord, TYPE, header_buffer,
 };
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -45,8 +44,7 @@ impl Resolver {
             return None;
         }
         let mut response = Packet::new_reply(header_buffer::id(message).ok()?);
-        let mut copy = Vec::new();
-        let Some(query) = parse_query(message, &mut copy) else {
+        let Some(query) = parse_query(message) else {
             *response.rcode_mut() = RCODE::FormatError;
             return response.build_bytes_vec().ok();
         };
@@ -204,31 +202,13 @@ impl Resolver {
 
 /// Parses a message with one question, and frees its records and EDNS options, because the result is kept while it is forwarded.
 /// Each name in a record can be a pointer of 2 bytes to 127 labels, which take 3 KB.
-pub(crate) fn parse_query<'a>(message: &'a [u8], copy: &'a mut Vec<u8>) -> Option<Packet<'a>> {
-    let mut query = parse(message, copy).filter(|query| query.questions.len() == 1)?;
+pub(crate) fn parse_query(message: &[u8]) -> Option<Packet<'_>> {
+    let mut query = Packet::parse(message).ok().filter(|query| query.questions.len() == 1)?;
     (query.answers, query.name_servers, query.additional_records) = (Vec::new(), Vec::new(), Vec::new());
     if let Some(edns) = query.opt_mut() {
         edns.opt_codes = Vec::new();
     }
     Some(query)
-}
-
-/// Parses a message. simple-dns rejects questions of types that it does not know, such as TLSA, so it gets a copy with the type A.
-pub(crate) fn parse<'a>(message: &'a [u8], copy: &'a mut Vec<u8>) -> Option<Packet<'a>> {
-    let kind = match Packet::parse(message) {
-        Err(SimpleDnsError::InvalidQType(kind)) => kind,
-        result => return result.ok(),
-    };
-    // The type follows the empty label that ends the name.
-    let mut end = HEADER_BYTES;
-    while *message.get(end)? != 0 {
-        end += 1 + usize::from(message[end]);
-    }
-    message.clone_into(copy);
-    copy.get_mut(end + 1..end + 3)?.copy_from_slice(&u16::from(TYPE::A).to_be_bytes());
-    let mut packet = Packet::parse(copy).ok()?;
-    packet.questions.first_mut()?.qtype = QTYPE::TYPE(TYPE::Unknown(kind));
-    Some(packet)
 }
 
 /// Returns `None` for a response that would take long to copy. Each name can be a pointer of 2 bytes to 127 labels.
@@ -261,5 +241,5 @@ fn name<'a>(text: &str) -> Name<'a> {
 }
 
 fn edns<'a>() -> OPT<'a> {
-    OPT { opt_codes: Vec::new(), udp_packet_size: EDNS_BYTES_MAX, version: 0 }
+    OPT { opt_codes: Vec::new(), udp_packet_size: EDNS_BYTES_MAX, version: 0, flags: 0 }
 }

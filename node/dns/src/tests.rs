@@ -205,7 +205,7 @@ async fn damaged_queries_get_a_valid_response_or_none() {
         for damage in [&[][..], &[0], &[1], &[0xff], b".", &[0xc0, 12], &[0xc0, 0]] {
             let rest = valid.get(position + damage.len()..).filter(|_| !damage.is_empty()).unwrap_or_default();
             if let Some(response) = resolver.respond(&[&valid[..position], damage, rest].concat(), Udp, CLIENT).await {
-                assert!(crate::resolver::parse(&response, &mut Vec::new()).is_some());
+                assert!(Packet::parse(&response).is_ok());
                 assert_eq!(resolver.respond(&response, Udp, CLIENT).await, None);
             }
         }
@@ -344,9 +344,9 @@ fn a_query_does_not_keep_its_decoded_records() {
         section.resize(15, record.clone());
     }
     let opt_codes = vec![OPTCode { code: 10, data: vec![0_u8; 8].into() }];
-    *sent.opt_mut() = Some(OPT { opt_codes, udp_packet_size: 1400, version: 0 });
-    let (message, mut copy) = (sent.build_bytes_vec_compressed().unwrap(), Vec::new());
-    let kept = crate::resolver::parse_query(&message, &mut copy).unwrap();
+    *sent.opt_mut() = Some(OPT { opt_codes, udp_packet_size: 1400, version: 0, flags: 0 });
+    let message = sent.build_bytes_vec_compressed().unwrap();
+    let kept = crate::resolver::parse_query(&message).unwrap();
     assert_eq!([&kept.answers, &kept.name_servers, &kept.additional_records].map(Vec::capacity), [0; 3]);
     assert_eq!(kept.opt().map(|edns| (edns.udp_packet_size, edns.opt_codes.capacity())), Some((1400, 0)));
 }

@@ -72,10 +72,6 @@ impl Body for SharedBody {
             }
         }
         match reader {
-            // hyper reports a reset with NO_ERROR as a normal end.
-            Some(_) if matches!(polled, Poll::Ready(None)) && !body.is_end_stream() => {
-                Poll::Ready(Some(Err(io::Error::other("the stream was reset"))))
-            }
             Some(reader) => polled.map_ok(|frame| frame.map_data(|payload| reader.read(&payload))),
             None => polled,
         }

@@ -7,6 +7,7 @@ mod tests;
 use crate::route::{Backend, Family, Frontend, Origin, Protocol, Route};
 use crate::{Options, affinity, host};
 use api_client::Key;
+use api_client::parse_cidr;
 use api_client::slices::is_api;
 use endpoints::Endpoints;
 use ipnet::IpNet;
@@ -205,7 +206,7 @@ impl Planner<'_> {
             Some(ranges) if !ranges.is_empty() => ranges.iter().map(String::as_str).collect(),
             _ => self.annotated_sources()?.split(',').collect(),
         };
-        let networks = ranges.iter().filter_map(|range| range.trim().parse::<IpNet>().ok());
+        let networks = ranges.iter().filter_map(|range| parse_cidr(range.trim()));
         Some(IpNet::aggregate(&networks.filter(|network| Family::of(network.addr()) == family).collect()))
     }
 

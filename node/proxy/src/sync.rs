@@ -7,6 +7,7 @@ use crate::route::{Frontend, Origin, Route};
 use crate::sockets::{LISTENERS_PER_NAMESPACE_MAX, Sockets};
 use crate::table::Table;
 use crate::{Mode, Options, affinity, conntrack, cost, host, metrics};
+use api_client::parse_cidr;
 use api_client::{Budget, Informer, Key, slices};
 use daemon::Supervisor;
 use ipnet::IpNet;
@@ -201,7 +202,7 @@ impl Proxy {
         let Some(node) = self.informers.nodes.index().get(&Key::new("", &self.options.node_name)) else { return };
         let zone = node.metadata.labels.as_ref().and_then(|labels| labels.get(ZONE)).cloned();
         let ranges = node.spec.iter().flat_map(|spec| &spec.pod_cidrs).flatten();
-        let ranges: Vec<IpNet> = ranges.filter_map(|range| range.parse().ok()).collect();
+        let ranges: Vec<IpNet> = ranges.filter_map(|range| parse_cidr(range)).collect();
         let has_new_ranges = !self.options.has_foreign_cni && !ranges.is_empty() && ranges != self.options.pod_cidrs;
         if has_new_ranges {
             // They are part of all rules and sockets.
@@ -316,7 +317,7 @@ impl Proxy {
     fn service_networks(&self) -> BTreeSet<IpNet> {
         let objects = self.informers.service_cidrs.index().list();
         let networks = objects.iter().filter_map(|object| object.spec.as_ref()?.cidrs.as_ref()).flatten();
-        networks.filter_map(|network| network.parse::<IpNet>().ok()).map(|network| network.trunc()).collect()
+        networks.filter_map(|network| parse_cidr(network)).map(|network| network.trunc()).collect()
     }
 }
 

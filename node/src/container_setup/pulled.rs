@@ -253,7 +253,7 @@ impl PulledImages {
     }
 
     fn folder_of(&self, image_id: &str) -> PathBuf {
-        self.folder.join(format!("{:x}", Sha256::digest(image_id)))
+        self.folder.join(hex::encode(Sha256::digest(image_id)))
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::ContainerSetup;
 use crate::api_request::API_MAX;
-use api_client::key::escape;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
@@ -35,7 +34,7 @@ impl Login {
         let secret = serde_json::json!([repository, self.secret_uid]);
         let contents = serde_json::json!([repository, username, password, identity_token]);
         // The dot distinguishes these files from those of namespaces, whose names have none.
-        [secret, contents].map(|parts| format!("secret.{:x}", Sha256::digest(parts.to_string())))
+        [secret, contents].map(|parts| format!("secret.{}", hex::encode(Sha256::digest(parts.to_string()))))
     }
 }
 
@@ -60,7 +59,7 @@ impl ContainerSetup {
                 continue;
             }
             let begun = tokio::time::Instant::now();
-            let fetched = tokio::time::timeout(time_left, api.get_opt(&escape(&reference.name))).await;
+            let fetched = tokio::time::timeout(time_left, api.get_opt(&reference.name)).await;
             time_left = time_left.saturating_sub(begun.elapsed());
             let Ok(Ok(Some(mut secret))) = fetched else {
                 let error = fetched.ok().and_then(Result::err);

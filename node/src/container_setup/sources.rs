@@ -2,7 +2,7 @@
 
 use crate::locks::Locks;
 use crate::slots::{Slot, Slots};
-use api_client::key::escape;
+use api_client::errors::is_invalid_name;
 use futures::future::BoxFuture;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceSpec};
@@ -194,7 +194,10 @@ impl Fetcher {
         name: &str,
         response_bytes: &mut usize,
     ) -> kube::Result<Option<Payload<V>>> {
-        let request = objects.get(&escape(name), &GetParams::default()).map_err(kube::Error::BuildRequest)?;
+        let request = match objects.get(name, &GetParams::default()).map_err(kube::Error::BuildRequest) {
+            Err(error) if is_invalid_name(&error) => return Ok(None),
+            request => request?,
+        };
         let text = match self.client.request_text(request).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => return Ok(None),
             response => response?,
@@ -537,7 +540,7 @@ mod tests {
         let server = api_client::testing::Server::default();
         let wanted = [(Kind::Secret, "?watch=1".to_owned())].into();
         let fetched = Fetcher::new(server.client()).fetch_for_variables("a", &wanted).await;
-        assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/secrets/%3Fwatch%3D1"]);
+        assert_eq!(server.requests(), ["GET /api/v1/namespaces/a/secrets/%3Fwatch=1"]);
         assert!(fetched.is_ok());
     }
 

@@ -4,7 +4,6 @@ use super::config::{CacheType, TokenAttributes};
 use crate::api_request::API_MAX;
 use crate::pods::observed::uid;
 use crate::volumes::tokens;
-use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount, ServiceAccountTokenProjection};
 use kube::{Api, Client};
 use serde_json::json;
@@ -32,7 +31,7 @@ impl Account {
         let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(None) };
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let api = Api::<ServiceAccount>::namespaced(client.clone(), namespace);
-        let found = tokio::time::timeout(API_MAX, api.get(&escape(name))).await.map_err(|_| NO_RESPONSE.to_owned())?;
+        let found = tokio::time::timeout(API_MAX, api.get(name)).await.map_err(|_| NO_RESPONSE.to_owned())?;
         let meta = found.map_err(|error| format!("failed to get service account: {error}"))?.metadata;
         let required = &settings.required_service_account_annotation_keys;
         let mut annotations = meta.annotations.unwrap_or_default();
@@ -43,7 +42,7 @@ impl Account {
         }
         // A token is bound to its pod.
         let owner = if settings.cache_type == CacheType::Token { uid(pod) } else { "" };
-        let scope = format!("{:x}", Sha256::digest(json!([namespace, name, meta.uid, annotations, owner]).to_string()));
+        let scope = hex::encode(Sha256::digest(json!([namespace, name, meta.uid, annotations, owner]).to_string()));
         let audience = settings.service_account_token_audience.clone();
         Ok(Some(Self { scope, annotations, audience, cache_type: settings.cache_type }))
     }

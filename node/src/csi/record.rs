@@ -194,7 +194,7 @@ pub(super) fn remove_unused_staging<'a>(root: &Path, records: impl Iterator<Item
 }
 
 pub(super) fn hash(parts: &[&str]) -> String {
-    format!("{:x}", Sha256::digest(parts.concat()))
+    hex::encode(Sha256::digest(parts.concat()))
 }
 
 fn names(folder: &Path) -> io::Result<Vec<String>> {

@@ -10,7 +10,6 @@ use crate::pods::observed::uid;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::{claims, in_volumes, mounts};
-use api_client::key::escape;
 use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAccountTokenProjection};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::Api;
@@ -174,8 +173,8 @@ impl Csi {
             return Ok(Map::new());
         };
         // As in Kubernetes, the API does not validate `nodeStageSecretRef`.
-        let secrets = Api::<Secret>::namespaced(self.client.clone(), &escape(namespace));
-        let secret = request("get the secret", secrets.get(&escape(name))).await?;
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        let secret = request("get the secret", secrets.get(name)).await?;
         Ok(secret
             .data
             .into_iter()

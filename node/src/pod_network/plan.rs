@@ -4,6 +4,7 @@
 
 use super::MODE_LABEL;
 use super::host::Interface;
+use api_client::parse_cidr;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
@@ -32,7 +33,7 @@ impl Peer {
     pub(super) fn of(node: &Node) -> Option<Self> {
         let mut addresses = node.status.as_ref()?.addresses.iter().flatten();
         let address = addresses.find(|address| address.type_ == "InternalIP")?.address.parse().ok()?;
-        let ranges = node.spec.as_ref()?.pod_cidrs.iter().flatten().filter_map(|text| text.parse().ok());
+        let ranges = node.spec.as_ref()?.pod_cidrs.iter().flatten().filter_map(|text| parse_cidr(text));
         let ranges: Vec<IpNet> = ranges.map(|range: IpNet| range.trunc()).collect();
         let needs_vxlan = node.labels().get(MODE_LABEL).is_some_and(|mode| mode == "vxlan");
         (!ranges.is_empty()).then_some(Self { address, ranges, needs_vxlan })

@@ -34,7 +34,7 @@ pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
     }
     // The name does not come from the link, so that a copy of the data directory gets its own folder.
     let state_of = |path: &Path| {
-        let hash = format!("{:x}", Sha256::digest(path.as_os_str().as_bytes()));
+        let hash = hex::encode(Sha256::digest(path.as_os_str().as_bytes()));
         parent.join(format!("containerd-{hash:.16}"))
     };
     let state = match fs::read_link(&link) {

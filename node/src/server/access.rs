@@ -400,7 +400,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_access_review_has_the_uid_and_fingerprint_of_a_certificate() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::new(["node".to_owned()]).unwrap();
         params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]), "u1");
         let leaf = params.self_signed(&key).unwrap();
@@ -428,7 +428,7 @@ mod tests {
         assert_eq!(access.check(Some(&subject), &head).await.unwrap_err().0, StatusCode::FORBIDDEN);
 
         let spec = seen.lock()["spec"].take();
-        let hash: String = Sha256::digest(leaf.der()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(Sha256::digest(leaf.der()));
         assert_eq!(spec["uid"], "u1");
         assert_eq!(spec["extra"]["authentication.kubernetes.io/credential-id"][0], format!("X509SHA256={hash}"));
     }

@@ -5,7 +5,7 @@
 use super::Backend;
 use crate::static_pods::mirror;
 use api_client::MIRROR_ANNOTATION;
-use api_client::key::escape;
+use api_client::errors::is_invalid_name;
 use axum::http::StatusCode;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kube::Resource;
@@ -69,6 +69,7 @@ pub(super) async fn pod_on_node(
         Ok(_) => return Ok(None),
         // The API server denies a node access to pods of other nodes.
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(None),
+        Err(error) if is_invalid_name(&error) => return Ok(None),
         Err(error) => return Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     };
     let Metadata { name, namespace, uid, annotations } = metadata;
@@ -85,8 +86,8 @@ pub(super) async fn pod_on_node(
 }
 
 async fn get(backend: &Backend, namespace: &str, name: &str) -> kube::Result<Parts> {
-    let pods = kube::core::Request::new(Pod::url_path(&(), Some(&escape(namespace))));
-    let request = pods.get(&escape(name), &GetParams::default()).map_err(kube::Error::BuildRequest)?;
+    let pods = kube::core::Request::new(Pod::url_path(&(), Some(namespace)));
+    let request = pods.get(name, &GetParams::default()).map_err(kube::Error::BuildRequest)?;
     backend.client.request(request).await
 }
 

@@ -212,7 +212,7 @@ impl Acceptor {
         if name != "system:anonymous" && !groups.iter().any(|group| group == "system:unauthenticated") {
             groups.push("system:authenticated".to_owned());
         }
-        let fingerprint: String = Sha256::digest(first).iter().map(|byte| format!("{byte:02x}")).collect();
+        let fingerprint = hex::encode(Sha256::digest(first));
         Ok(Subject { name, uid, groups, credential_id: format!("X509SHA256={fingerprint}") })
     }
 }
@@ -236,7 +236,7 @@ pub(crate) mod tests {
         pub(crate) fn new() -> Self {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let pem = params.self_signed(&key).unwrap().pem();
             Self(params, key, pem)
         }
@@ -244,7 +244,7 @@ pub(crate) mod tests {
         pub(crate) fn leaf(&self, group: &str) -> (String, String) {
             let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::OrganizationName, group);
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             let issuer = Issuer::from_params(&self.0, &self.1);
             (params.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem())
         }
@@ -409,7 +409,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn a_certificate_with_an_empty_common_name_is_no_user() {
-        let (own, key) = (Authority::new(), KeyPair::generate().unwrap());
+        let (own, key) = (Authority::new(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         for (name, want) in [("jane", Ok(true)), ("", Err(Unauthenticated))] {
             let mut params = CertificateParams::new(["node".to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
@@ -430,7 +430,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_certificate_of_an_anonymous_user_does_not_make_it_authenticated() {
-        let (own, key) = (Authority::new(), KeyPair::generate().unwrap());
+        let (own, key) = (Authority::new(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let acceptor = super::acceptor(&certificates(&own)).unwrap();
         for (name, group, want) in [
             ("jane", "ops", "ops system:authenticated"),

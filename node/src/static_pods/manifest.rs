@@ -26,7 +26,7 @@ pub(super) fn parse(text: &[u8], node_name: &str) -> Result<Pod, String> {
         return Err("the kind is not Pod".to_owned());
     }
     value.sort_all_objects();
-    let mut hash = format!("{:x}", Sha256::digest(format!("{node_name} {value}")));
+    let mut hash = hex::encode(Sha256::digest(format!("{node_name} {value}")));
     hash.truncate(UID_BYTES);
     let Pod { metadata, spec, .. } = serde_json::from_value(value).map_err(|error| error.to_string())?;
     let mut spec = spec.unwrap_or_default();

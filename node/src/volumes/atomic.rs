@@ -6,7 +6,7 @@
 //! A container can write to the volume if its runtime fails to make the mount read-only. So this module follows no link in the
 //! volume: it reaches nested files only through open folders.
 
-use rand::Rng;
+use rand::RngExt;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, mkdirat, openat, statat};
 use rustix::io::Errno;
 use std::cell::Cell;

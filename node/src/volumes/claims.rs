@@ -6,7 +6,6 @@ use super::{fail_if_abandoned, host_path, mounts, sub_path};
 use crate::csi;
 use crate::pods::ephemeral;
 use crate::pods::observed::containers;
-use api_client::key::escape;
 use api_client::selector::matches_term;
 use api_client::volumes::{
     CLAIM_PROTECTION, PodClaim, annotation, check_owner, claim_of, is_bound, node_of_volume, volume_name,
@@ -84,7 +83,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
         error => error.to_string(),
     };
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let found = claims.get(&escape(&claim.claim)).await;
+    let found = claims.get(&claim.claim).await;
     let mut found =
         found.map_err(|error| failed(format!("failed to fetch PVC from API server: {}", message(error))))?;
     // Decoded, they can take 30 MB for each pod that waits for the next response.
@@ -99,7 +98,7 @@ pub(crate) async fn fetch(client: &Client, node_name: &str, pod: &Pod, claim: &P
         return Err(failed("PVC is not bound".to_owned()));
     }
     let name = volume_name(&found);
-    let volume = Api::<PersistentVolume>::all(client.clone()).get(&escape(name)).await;
+    let volume = Api::<PersistentVolume>::all(client.clone()).get(name).await;
     let volume = volume.map_err(|error| failed(format!("failed to fetch PV {name}: {}", message(error))))?;
     if claim_of(&volume).is_none_or(|reference| reference.uid != found.metadata.uid) {
         return Err(failed(format!("PV {name} is bound to another claim")));

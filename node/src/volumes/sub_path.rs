@@ -143,8 +143,8 @@ fn count_new_folder(pod_folder: &Path, volume: &Path, root: &OwnedFd, content: C
     // A pod with only host paths has no folder yet.
     fs::create_dir_all(pod_folder)?;
     let counter = |name: &str| fs::File::options().create(true).append(true).open(pod_folder.join(name));
-    let hash = Sha256::digest(volume.as_os_str().as_encoded_bytes());
-    let (of_pod, of_volume) = (counter(FOLDERS_FILE)?, counter(&format!("{FOLDERS_FILE}.{hash:x}"))?);
+    let hash = hex::encode(Sha256::digest(volume.as_os_str().as_encoded_bytes()));
+    let (of_pod, of_volume) = (counter(FOLDERS_FILE)?, counter(&format!("{FOLDERS_FILE}.{hash}"))?);
     let counted = of_volume.metadata()?.len();
     // A missing folder may only have been moved. But each remaining one has an inode.
     let remaining = used_inodes(root)?.map_or(counted, |inodes| inodes.min(counted));

@@ -52,5 +52,5 @@ fn names(folder: &Path) -> impl Iterator<Item = String> + use<> {
 fn records_folder(source: &Source) -> Option<PathBuf> {
     let Source::Local(path, _) = source else { return None };
     let hash = Sha256::digest(path.as_os_str().as_encoded_bytes());
-    Some(Path::new(VOLUMES).join(FOLDER).join(format!("{hash:x}")))
+    Some(Path::new(VOLUMES).join(FOLDER).join(hex::encode(hash)))
 }

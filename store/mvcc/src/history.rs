@@ -39,12 +39,12 @@ impl Mark {
 /// The changes of one key that are not compacted, in ascending order. Most keys have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyHistory {
-    marks: SmallVec<[Mark; 1]>,
+    marks: SmallVec<Mark, 1>,
 }
 
 impl KeyHistory {
     pub fn new(first: Mark) -> Self {
-        Self { marks: SmallVec::from_buf([first]) }
+        Self { marks: SmallVec::from([first]) }
     }
 
     /// Appends a change; it must be newer than all others.

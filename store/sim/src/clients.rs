@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use store_client::{Error, Result};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

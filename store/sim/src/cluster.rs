@@ -8,7 +8,7 @@ use std::time::Duration;
 use daemon::{Spawner, Supervisor};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use store_client::Store;
 use store_simulated::simulation::process::Process;
 use store_simulated::{Config, DiskLimits, Inputs, Member};

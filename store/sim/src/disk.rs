@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use store_simulated::simulation::process::Process;
 use store_wal::disk::{Disk, File, MemoryDisk};

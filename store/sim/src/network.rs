@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use store_simulated::peer::{CallError, Handler, Method, Target, Transport};
 use store_simulated::simulation::process::Process;
 

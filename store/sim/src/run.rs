@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use store_simulated::probe::Bug;
 use store_simulated::simulation::{hooks, random};
 use store_types::etcdserverpb as pb;

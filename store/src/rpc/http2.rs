@@ -43,6 +43,8 @@ const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// Requests that a client may cancel before the server has started them; more end the connection with all its watches. After a pause
 /// of the process, the socket holds every request that has timed out meanwhile.
 const CANCELLED_REQUESTS_MAX: usize = 10_000;
+/// Streams that are remembered for some seconds after the server has reset them. Beyond this, they are forgotten at once.
+const RESET_STREAMS_MAX: usize = 1024;
 
 /// The requests that run on a connection.
 type Requests = FuturesUnordered<CatchUnwind<AssertUnwindSafe<BoxFuture<'static, ()>>>>;
@@ -62,6 +64,8 @@ pub(super) async fn serve(
     let handshake = Builder::new()
         .max_concurrent_streams(limits.streams_max)
         .max_pending_accept_reset_streams(CANCELLED_REQUESTS_MAX)
+        // The default is twice the limit of streams, which can be unlimited.
+        .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
         .max_frame_size(frame_bytes_max)

@@ -300,7 +300,7 @@ mod tests {
 
     /// A root, an intermediate CA and a leaf, and the key of all of them.
     fn chain() -> ([rcgen::Certificate; 3], KeyPair) {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let [root, issuer] = [("root", 1_u64), ("issuer", 2)].map(|(name, serial)| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -424,7 +424,8 @@ mod tests {
     }
 
     fn revocation_list(serial: u64) -> rcgen::CertificateRevocationList {
-        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let issuer =
+            Issuer::new(CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let [this_update, next_update] = [2020, 2021].map(|year| rcgen::date_time_ymd(year, 1, 1));
         let revoked = rcgen::RevokedCertParams {
             serial_number: serial.into(),
@@ -536,7 +537,8 @@ mod tests {
 
     #[test]
     fn a_client_is_rejected_after_its_root_has_expired() {
-        let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let (mut root, key) =
+            (CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         root.distinguished_name.push(DnType::CommonName, "expired");
         root.not_after = rcgen::date_time_ymd(2021, 1, 1);

@@ -2,8 +2,8 @@
 //! their member.
 
 use openraft::{AsyncRuntime, OptionalSend};
-use rand_openraft::SeedableRng;
-use rand_openraft::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use std::future::Future;
 use std::io;
 use std::time::Duration;

@@ -93,7 +93,7 @@ async fn a_backup_holds_whole_transactions_while_others_write() {
     let member = start_single(&folder.path().join("old")).await;
     let store = member.client();
     let write = async {
-        for round in 0.. {
+        for round in 0..u64::MAX {
             // Both keys always have the same value.
             let puts = ["left", "right"].map(|key| pb::RequestOp {
                 request: Some(pb::request_op::Request::RequestPut(put(key, &format!("{round}")))),

@@ -18,8 +18,10 @@ fn make_tls(directory: &Path) -> Tls {
     fs::create_dir_all(directory).unwrap();
     let mut authority = CertificateParams::new(Vec::new()).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let authority =
+        CertifiedIssuer::self_signed(authority, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let names = vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
     let leaf = CertificateParams::new(names).unwrap().signed_by(&key, &authority).unwrap();
     let file = |name: &str, text: String| {

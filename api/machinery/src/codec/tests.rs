@@ -356,6 +356,20 @@ fn a_yaml_integer_with_a_leading_zero_is_octal() {
 }
 
 #[test]
+fn a_yaml_integer_of_more_than_64_bits_is_a_float() {
+    let decoded = decode(Format::Yaml, b"[100000000000000000000, -100000000000000000000]").unwrap().value;
+    assert_eq!(decoded, json!([1e20, -1e20]));
+}
+
+#[test]
+fn an_unquoted_yaml_key_can_be_a_boolean() {
+    let decoded = decode(Format::Yaml, b"{on: 1, n: 2, 'y': 3}").unwrap().value;
+    assert_eq!(decoded, json!({"true": 1, "false": 2, "y": 3}));
+    let quoted = json!({"on": 1, "y": "no"});
+    assert_eq!(decode(Format::Yaml, &encode_as(Format::Yaml, &quoted)).unwrap().value, quoted);
+}
+
+#[test]
 fn a_yaml_text_that_begins_with_a_tab_is_quoted_for_go_clients() {
     assert_eq!(encode_as(Format::Yaml, &json!({"a": "\tb\nc"})), "a: \"\\tb\\nc\"\n");
 }

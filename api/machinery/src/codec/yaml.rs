@@ -129,6 +129,10 @@ fn limits(text: &str) -> Options {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         // As in go-yaml. File modes such as 0400 are written in this way.
         legacy_octal_numbers: true,
+        // As in go-yaml, keys such as `on` and `y` are booleans, too.
+        no_schema: true,
+        // Only structs need this, and it keeps a second copy of each tag.
+        reject_tagged_field_names: false,
         with_snippet: false,
         // The parser queues comments without a limit in some places, and fails after 32 of them in others.
         emit_comments: false,
@@ -198,11 +202,12 @@ impl<'de> Visitor<'de> for Lines<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
         let mut seen = HashSet::new();
-        while let Some(key) = fields.next_key::<serde_saphyr::Spanned<String>>()? {
-            if seen.contains(&key.value) && self.0.borrow().len() < PROBLEMS_MAX {
-                self.0.borrow_mut().push(format!("line {}: {}", key.referenced.line(), set_twice(&key.value)));
+        while let Some(key) = fields.next_key::<serde_saphyr::Spanned<Value>>()? {
+            let name = key.value.as_str().map_or_else(|| key.value.to_string(), str::to_owned);
+            if seen.contains(&name) && self.0.borrow().len() < PROBLEMS_MAX {
+                self.0.borrow_mut().push(format!("line {}: {}", key.referenced.line(), set_twice(&name)));
             }
-            seen.insert(key.value);
+            seen.insert(name);
             fields.next_value_seed(Lines(self.0))?;
         }
         Ok(())

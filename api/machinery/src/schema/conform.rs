@@ -369,12 +369,14 @@ fn bytes(text: &mut String) -> Result<(), String> {
     }
     let decoded = match STANDARD.decode(&*text) {
         // The last character has unused bits that are not zero.
-        Err(DecodeError::InvalidLastSymbol(..)) => GO_BASE64.decode(&*text).map(|bytes| *text = STANDARD.encode(bytes)),
+        Err(DecodeError::InvalidLastSymbol { .. }) => {
+            GO_BASE64.decode(&*text).map(|bytes| *text = STANDARD.encode(bytes))
+        }
         decoded => decoded.map(drop),
     };
     decoded.map_err(|error| {
         let at = match error {
-            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
+            DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol { offset: at, .. } => at,
             DecodeError::InvalidLength(_) | DecodeError::InvalidPadding => text.len() / 4 * 4,
         };
         format!("illegal base64 data at input byte {at}")

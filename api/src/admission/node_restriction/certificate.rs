@@ -32,7 +32,9 @@ mod tests {
     fn a_kubelet_cannot_request_a_certificate_of_another_node() {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.distinguished_name.push(DnType::CommonName, "system:node:a");
-        let request = params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request");
+        let request = params
+            .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
+            .expect("a request");
         let request = STANDARD.encode(request.pem().expect("PEM"));
         for signer in SIGNERS {
             let object = json!({"spec": {"signerName": signer, "request": request}});

@@ -15,14 +15,18 @@ fn authority() -> (Authority, CertificateDer<'static>) {
     let mut params = CertificateParams::new(Vec::new()).expect("no names");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, "test-ca");
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let certificate = params.self_signed(&key).expect("signs");
     let authority = Authority::from_pem(&certificate.pem(), &key.serialize_pem()).expect("readable");
     (authority, certificate.der().clone())
 }
 
 fn request(params: &CertificateParams) -> String {
-    params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request").pem().expect("PEM")
+    params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
+        .expect("a request")
+        .pem()
+        .expect("PEM")
 }
 
 fn node() -> CertificateParams {
@@ -108,7 +112,7 @@ fn the_attributes_of_a_subject_have_the_order_of_go() {
 
 #[test]
 fn padding_after_the_key_of_a_request_hides_no_extensions() {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let public = rcgen::PublicKeyData::subject_public_key_info(&key);
     // The header of a P-256 key has two bytes.
     let padded = sequence(&[public[2..].to_vec(), vec![0; 16]]);
@@ -129,7 +133,7 @@ fn padding_after_the_key_of_a_request_hides_no_extensions() {
 fn names_that_approvers_do_not_see_are_not_signed() {
     const SET: u8 = 0x31;
     const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
-    let (authority, key) = (authority().0, KeyPair::generate().expect("a key"));
+    let (authority, key) = (authority().0, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
     let is_issued = |subject: &[Vec<u8>], attributes: Vec<u8>| {
         let public = rcgen::PublicKeyData::subject_public_key_info(&key);
         let info = sequence(&[integer(&[0]), sequence(subject), public, attributes]);

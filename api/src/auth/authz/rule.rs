@@ -210,7 +210,7 @@ fn has_resource(list: &[String], resource: &str, subresource: &str) -> bool {
     }
     let with_subresource = |resource: &str| {
         // Not joined to one string: in an access review the names can have megabytes.
-        let wanted = || resource.bytes().chain([b'/']).chain(subresource.bytes());
+        let wanted = || resource.bytes().chain(*b"/").chain(subresource.bytes());
         list.binary_search_by(|own| own.bytes().cmp(wanted())).is_ok()
     };
     has(list, ALL)

@@ -121,7 +121,8 @@ mod tests {
     #[tokio::test]
     async fn unusable_settings_are_rejected_before_the_first_call() {
         let server = Server::start(|_, _| json!({})).await;
-        let other_key = STANDARD.encode(rcgen::KeyPair::generate().unwrap().serialize_pem());
+        let other_key =
+            STANDARD.encode(rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem());
         let cases = [
             (json!({"certificate-authority": "blank"}), json!({})),
             (json!({"certificate-authority": "truncated"}), json!({})),

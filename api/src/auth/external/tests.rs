@@ -22,7 +22,10 @@ use serde_json::json;
 use tempfile::TempDir;
 
 fn key() -> SigningKey {
-    SigningKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap()
+    SigningKey::from_pem(
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem().as_bytes(),
+    )
+    .unwrap()
 }
 
 fn load(settings: Settings) -> Result<External, String> {

@@ -46,7 +46,10 @@ impl Objects for World {
 }
 
 fn key() -> SigningKey {
-    SigningKey::from_pem(rcgen::KeyPair::generate().expect("a key").serialize_pem().as_bytes()).expect("P-256")
+    SigningKey::from_pem(
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key").serialize_pem().as_bytes(),
+    )
+    .expect("P-256")
 }
 
 fn tokens(world: &Arc<World>) -> Tokens {

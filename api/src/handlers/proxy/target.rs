@@ -118,7 +118,7 @@ fn candidates(endpoints: &Value, namespace: &str, port_name: &str) -> Vec<Candid
     let own = subsets.flatten().filter(|(address, _)| address["targetRef"]["namespace"] == namespace);
     // Validation does not limit these names, and the request keeps them while it waits.
     let own = own.filter(|(address, _)| str_or_empty(address, &["targetRef", "name"]).len() <= SUBDOMAIN_BYTES_MAX);
-    let mut chosen = own.choose_multiple(&mut rand::rng(), CANDIDATES_MAX);
+    let mut chosen = own.sample(&mut rand::rng(), CANDIDATES_MAX);
     chosen.shuffle(&mut rand::rng());
     let candidate = |(address, port): (&Value, u16)| Candidate {
         pod: str_or_empty(address, &["targetRef", "name"]).to_owned(),

@@ -98,7 +98,7 @@ async fn the_status_of_a_pod_group_cannot_change_its_metadata() {
 async fn a_pod_certificate_request_of_v1beta1_can_have_a_bare_key() {
     let [beta, v1] = ["v1beta1", "v1"]
         .map(|version| format!("/apis/certificates.k8s.io/{version}/namespaces/default/podcertificaterequests"));
-    let (server, key) = (with_betas().await, rcgen::KeyPair::generate().unwrap());
+    let (server, key) = (with_betas().await, rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     let request = json!({"metadata": {"name": "a"}, "spec": {
         "signerName": "x.io/s", "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
         "nodeName": "n", "nodeUID": "3", "pkixPublicKey": STANDARD.encode(key.subject_public_key_info()),

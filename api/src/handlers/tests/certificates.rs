@@ -11,7 +11,11 @@ pub(super) const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigni
 pub(super) fn request(organization: impl Into<DnValue>, signer: &str) -> Value {
     let mut params = CertificateParams::new(Vec::new()).expect("no names");
     params.distinguished_name.push(DnType::OrganizationName, organization);
-    let pem = params.serialize_request(&KeyPair::generate().expect("a key")).expect("a request").pem().expect("PEM");
+    let pem = params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
+        .expect("a request")
+        .pem()
+        .expect("PEM");
     json!({"metadata": {"name": "a"},
         "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}})
 }
@@ -129,7 +133,7 @@ async fn long_certificates_are_not_parsed() {
         let mut params = CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.custom_extensions.push(rcgen::CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![0; bytes]));
-        let pem = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+        let pem = params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem();
         let status = json!({"status": {"certificate": STANDARD.encode(&pem)}});
         server.patch(&format!("{REQUESTS}/a/status"), "merge-patch", &status).await.expect(codes.0);
         let bundle = json!({"metadata": {"name": "a"}, "spec": {"trustBundle": pem}});

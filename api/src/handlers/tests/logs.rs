@@ -29,7 +29,7 @@ struct Ca {
 
 impl Ca {
     fn new() -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(Vec::<String>::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let pem = params.self_signed(&key).expect("signed").pem();
@@ -37,7 +37,7 @@ impl Ca {
     }
 
     fn issue(&self, name: &str) -> Identity {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let params = CertificateParams::new(vec![name.to_owned()]).expect("parameters");
         let cert_pem = params.signed_by(&key, &self.issuer).expect("signed").pem();
         Identity { cert_pem, key_pem: key.serialize_pem() }

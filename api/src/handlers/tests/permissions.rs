@@ -29,7 +29,9 @@ fn grant(server: &Server, user: &str, rule: Value) {
 #[tokio::test]
 async fn only_its_signer_decides_a_pod_certificate_request() {
     let mut server = Server::start().await;
-    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+    let stub = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap();
     let request = json!({"metadata": {"name": "a"}, "spec": {
         "signerName": "x.io/own", "podName": "p", "podUID": "1", "serviceAccountName": "s", "serviceAccountUID": "2",
         "nodeName": "n", "nodeUID": "3", "stubPKCS10Request": STANDARD.encode(stub.der())}});
@@ -173,7 +175,9 @@ async fn pod_with_certificate(server: &Server, name: &str) -> Value {
 async fn create_with_certificate(server: &Server, name: &str, mut bound: Value) -> Value {
     let uid = |object: Value| object["metadata"]["uid"].clone();
     let account = uid(server.get("/api/v1/namespaces/default/serviceaccounts/default").await.expect(200));
-    let stub = CertificateParams::default().serialize_request(&KeyPair::generate().unwrap()).unwrap();
+    let stub = CertificateParams::default()
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap();
     let node = uid(server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201));
     let source = json!({"signerName": "x.io/s", "keyType": "ECDSAP256", "credentialBundlePath": "c"});
     bound["spec"]["nodeName"] = json!(name);

@@ -119,7 +119,7 @@ async fn a_new_server_on_a_full_store_starts_and_enforces_the_limit() {
 #[tokio::test]
 async fn machines_can_request_certificates_from_a_full_server() {
     let mut server = full_server().await;
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let pem = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let request = json!({"kind": "CertificateSigningRequest", "apiVersion": "certificates.k8s.io/v1",
         "metadata": {"generateName": "a-"},

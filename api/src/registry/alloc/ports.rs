@@ -3,7 +3,7 @@
 use super::claims::{Claims, Held};
 use crate::registry::strategy::Claim;
 use api_storage::{Resource, ResourceStore, Storage, StorageError};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
 //! A range of cluster addresses.
 
 use ipnet::IpNet;
-use rand::Rng;
+use rand::RngExt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Bounds on the size of the lowest part of a range, as in kube-apiserver. Its addresses are left to clients that

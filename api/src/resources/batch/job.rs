@@ -18,7 +18,6 @@ use api_machinery::field::{ErrorList, Path};
 use api_machinery::{duration, meta};
 use jiff::Timestamp;
 use serde_json::Value;
-use smallvec::smallvec;
 
 pub(super) use spec::validate_job_spec;
 
@@ -129,7 +128,7 @@ impl Strategy for Job {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("status.successful", int(&object["status"], "succeeded").unwrap_or(0).to_string())]
+        SelectableFields::from([("status.successful", int(&object["status"], "succeeded").unwrap_or(0).to_string())])
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -16,7 +16,6 @@ use api_machinery::gotext::quote;
 use api_machinery::{meta, names};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 
 const UID_BYTES_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 10 * 1024;
@@ -96,11 +95,11 @@ impl Strategy for PodCertificateRequest {
 
     fn fields(&self, object: &Value) -> SelectableFields {
         let value = |key| text(&object["spec"], key).to_owned();
-        smallvec![
+        SelectableFields::from([
             ("spec.nodeName", value("nodeName")),
             ("spec.podName", value("podName")),
             ("spec.signerName", value("signerName")),
-        ]
+        ])
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -13,7 +13,6 @@ use api_machinery::field::ErrorList;
 use api_machinery::time::format_seconds;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use smallvec::smallvec;
 use std::collections::HashMap;
 use validation::UpdatedPart;
 
@@ -113,7 +112,7 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("spec.signerName", text(&object["spec"], "signerName").to_owned())]
+        SelectableFields::from([("spec.signerName", text(&object["spec"], "signerName").to_owned())])
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -9,7 +9,6 @@ use api_machinery::names;
 use daemon::certificates::parse_certificate;
 use jiff::Timestamp;
 use serde_json::Value;
-use smallvec::smallvec;
 use std::collections::BTreeMap;
 
 const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
@@ -43,7 +42,7 @@ impl Strategy for ClusterTrustBundle {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("spec.signerName", text(&object["spec"], "signerName").to_owned())]
+        SelectableFields::from([("spec.signerName", text(&object["spec"], "signerName").to_owned())])
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -156,7 +155,7 @@ mod tests {
         if is_ca {
             parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
-        parameters.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        parameters.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap().pem()
     }
 
     fn bundle(name: &str, signer: &str, text: &str) -> Value {

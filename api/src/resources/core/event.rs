@@ -7,7 +7,6 @@ use api_machinery::codec;
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::Value;
-use smallvec::smallvec;
 
 /// Lifetime of an event; the default of kube-apiserver's `--event-ttl`.
 const TTL_SECONDS: u64 = 3600;
@@ -84,7 +83,7 @@ impl Strategy for Event {
         let involved = &object["involvedObject"];
         let of = |object: &Value, key| text(object, key).to_owned();
         let reporting = text(object, "reportingComponent");
-        smallvec![
+        SelectableFields::from([
             ("involvedObject.kind", of(involved, "kind")),
             ("involvedObject.namespace", of(involved, "namespace")),
             ("involvedObject.name", of(involved, "name")),
@@ -96,7 +95,7 @@ impl Strategy for Event {
             ("reportingComponent", reporting.to_owned()),
             ("source", cells::or(of(&object["source"], "component"), reporting)),
             ("type", of(object, "type")),
-        ]
+        ])
     }
 
     fn columns(&self) -> &'static [Column] {

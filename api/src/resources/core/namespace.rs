@@ -9,7 +9,6 @@ use crate::resources::value::{child, default_absent, default_zero, keep, list, n
 use api_machinery::field::{Error, ErrorList, Path};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
@@ -125,7 +124,7 @@ impl Strategy for Namespace {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("status.phase", text(&object["status"], "phase").to_owned())]
+        SelectableFields::from([("status.phase", text(&object["status"], "phase").to_owned())])
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -9,11 +9,11 @@ use crate::resources::value::{
     canonical_quantities, child, default_absent, drop_zero, flag, has, int, items_mut, keep, list, name, pairs, remove,
     set, text, texts,
 };
+use api_machinery::addresses::parse_cidr;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, HashSet};
 
@@ -169,7 +169,7 @@ impl Strategy for Node {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("spec.unschedulable", flag(&object["spec"], "unschedulable").to_string())]
+        SelectableFields::from([("spec.unschedulable", flag(&object["spec"], "unschedulable").to_string())])
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -267,7 +267,7 @@ fn validate_pod_networks(spec: &Value, errors: &mut ErrorList) {
     if networks.len() < 2 {
         return;
     }
-    let unreadable = networks.iter().position(|network| network.parse::<ipnet::IpNet>().is_err());
+    let unreadable = networks.iter().position(|network| parse_cidr(network).is_none());
     if let Some(index) = unreadable {
         let text = format!(
             "invalid PodCIDRs. failed to check with dual stack with error:invalid CIDR[{index}]: <nil> (invalid CIDR \

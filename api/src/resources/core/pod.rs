@@ -24,7 +24,6 @@ use api_machinery::pod::quality;
 use api_machinery::table::Completed;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 
 static INFO: KindInfo = KindInfo {
     group: "",
@@ -257,7 +256,7 @@ impl Strategy for Pod {
         let (spec, status) = (&object["spec"], &object["status"]);
         let of = |object: &Value, key| text(object, key).to_owned();
         let address = list(status, "podIPs").first().map_or_else(|| of(status, "podIP"), |first| of(first, "ip"));
-        smallvec![
+        SelectableFields::from([
             ("spec.nodeName", of(spec, "nodeName")),
             ("spec.restartPolicy", of(spec, "restartPolicy")),
             ("spec.schedulerName", of(spec, "schedulerName")),
@@ -267,7 +266,7 @@ impl Strategy for Pod {
             ("status.podIP", address.clone()),
             ("status.podIPs", address),
             ("status.nominatedNodeName", of(status, "nominatedNodeName")),
-        ]
+        ])
     }
 
     fn columns(&self) -> &'static [Column] {

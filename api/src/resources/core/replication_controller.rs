@@ -13,7 +13,6 @@ use api_machinery::meta;
 use api_machinery::selector::LabelSelector;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 
 static INFO: KindInfo = KindInfo {
     short_names: &["rc"],
@@ -112,7 +111,7 @@ impl Strategy for ReplicationController {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("status.replicas", int(&object["status"], "replicas").unwrap_or(0).to_string())]
+        SelectableFields::from([("status.replicas", int(&object["status"], "replicas").unwrap_or(0).to_string())])
     }
 
     fn columns(&self) -> &'static [Column] {

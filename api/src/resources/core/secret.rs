@@ -15,7 +15,6 @@ use jiff::Timestamp;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
-use smallvec::smallvec;
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const REDACTED: &str = "<secret contents redacted>";
@@ -95,7 +94,7 @@ impl Strategy for Secret {
     }
 
     fn fields(&self, object: &Value) -> SelectableFields {
-        smallvec![("type", text(object, "type").to_owned())]
+        SelectableFields::from([("type", text(object, "type").to_owned())])
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {

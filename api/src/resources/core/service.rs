@@ -17,7 +17,6 @@ use crate::resources::value::{
 use api_machinery::field::ErrorList;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use smallvec::smallvec;
 
 pub(crate) use allocation::{addresses_of, node_ports_of};
 
@@ -156,7 +155,10 @@ impl Strategy for Service {
 
     fn fields(&self, object: &Value) -> SelectableFields {
         let spec = &object["spec"];
-        smallvec![("spec.clusterIP", text(spec, "clusterIP").to_owned()), ("spec.type", text(spec, "type").to_owned()),]
+        SelectableFields::from([
+            ("spec.clusterIP", text(spec, "clusterIP").to_owned()),
+            ("spec.type", text(spec, "type").to_owned()),
+        ])
     }
 
     fn columns(&self) -> &'static [Column] {

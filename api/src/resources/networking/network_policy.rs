@@ -4,9 +4,9 @@ use crate::registry::strategy::{Column, Cx, KindInfo, Strategy};
 use crate::resources::lifecycle::{bump_generation, set_generation};
 use crate::resources::value::{child, default_absent, has, int, items_mut, list, name, set, text, texts};
 use crate::resources::{cells, check};
+use api_machinery::addresses::parse_cidr;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::selector::validate_label_selector;
-use ipnet::IpNet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -186,7 +186,7 @@ fn validate_block(block: &Value, stored: &Stored<'_>, path: &Path, errors: &mut 
         if !stored.ranges.contains(value) {
             check::cidr(value, path, errors);
         }
-        value.parse::<IpNet>().ok()
+        parse_cidr(value)
     };
     let cidr = text(block, "cidr");
     if cidr.is_empty() {

@@ -14,7 +14,6 @@ use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::names;
 use jiff::Timestamp;
 use serde_json::Value;
-use smallvec::smallvec;
 
 const DEVICES_MAX: usize = 128;
 /// Maximum number of devices if some have taints or shared counters.
@@ -76,11 +75,11 @@ impl Strategy for ResourceSlice {
 
     fn fields(&self, object: &Value) -> SelectableFields {
         let spec = &object["spec"];
-        smallvec![
+        SelectableFields::from([
             ("spec.driver", text(spec, "driver").to_owned()),
             ("spec.nodeName", text(spec, "nodeName").to_owned()),
-            ("spec.pool.name", text(&spec["pool"], "name").to_owned())
-        ]
+            ("spec.pool.name", text(&spec["pool"], "name").to_owned()),
+        ])
     }
 
     fn columns(&self) -> &'static [Column] {

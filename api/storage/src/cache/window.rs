@@ -37,7 +37,7 @@ const TAKE_CHANGES_MAX: usize = 64;
 const TAKE_BYTES_MAX: usize = 64 * 1024;
 
 /// Changes taken by one watcher in one call.
-pub(crate) type ChangeBatch = SmallVec<[Arc<ObjectChange>; 8]>;
+pub(crate) type ChangeBatch = SmallVec<Arc<ObjectChange>, 8>;
 
 /// A watcher's position in the log of one topic. Must be released with [`Window::unsubscribe`].
 #[derive(Debug)]

@@ -244,7 +244,7 @@ impl ResourceStore {
     fn finish(&self, query: &Query<'_>, page: &mut ListPage, last: &[u8], remaining: i64) {
         page.continue_token = Some(self.token(query, page.resource_version, successor(last)));
         // With selectors, the number of remaining objects that match is unknown.
-        page.remaining_item_count = Some(remaining).filter(|_| query.scope.predicate.matches_all());
+        page.remaining_item_count = query.scope.predicate.matches_all().then_some(remaining);
     }
 
     fn token(&self, query: &Query<'_>, revision: i64, start: Bytes) -> String {

@@ -1,7 +1,7 @@
 //! Timer for bookmarks and the timeout of a watch.
 
 use crate::woken::WhenWoken;
-use rand::Rng;
+use rand::RngExt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};

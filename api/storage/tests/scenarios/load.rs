@@ -3,7 +3,7 @@
 use crate::support::{Fixture, by_field, by_label, fields, is_event, pod};
 use api_storage::{Change, EventKind, ListOptions, NewObject, Preconditions, Predicate, WatchOptions, WatchStart};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,6 +3,7 @@
 use super::named::{NamedPorts, Position};
 use api_client::Index;
 use api_client::isolation::{Policy, Ports, Rule, pod_id};
+use api_client::parse_cidr;
 use api_client::selector::{matches_labels, selector_size};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod};
@@ -301,9 +302,8 @@ fn port_numbers(pod: &Pod, name: &str, protocol: &str) -> impl Iterator<Item = u
 
 /// The ranges between the exceptions of a block; `None` if one of its networks is malformed.
 fn block_ranges(block: &IPBlock) -> Option<Vec<(IpAddr, IpAddr)>> {
-    let network: IpNet = block.cidr.parse().ok()?;
-    let exceptions =
-        block.except.iter().flatten().map(|text| text.parse().ok().filter(|part: &IpNet| network.contains(part)));
+    let network = parse_cidr(&block.cidr)?;
+    let exceptions = block.except.iter().flatten().map(|text| parse_cidr(text).filter(|part| network.contains(part)));
     let (mut ranges, mut first) = (Vec::new(), Some(network.network()));
     for exception in IpNet::aggregate(&exceptions.collect::<Option<_>>()?) {
         ranges.extend(first.zip(moved(exception.network(), -1)));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Rejection {
     /// Messages for events, which contain the number of nodes per message. A cycle can reject most nodes, so a single message
     /// needs no allocation.
-    pub reasons: SmallVec<[Cow<'static, str>; 1]>,
+    pub reasons: SmallVec<Cow<'static, str>, 1>,
     /// True if removing pods from the node cannot help (kube-scheduler: `UnschedulableAndUnresolvable`).
     pub is_final: bool,
     /// True if this result of `Filter` ends the attempt, even if other nodes fit (kube-scheduler: `Error`).
@@ -21,12 +21,12 @@ pub struct Rejection {
 impl Rejection {
     /// A rejection that the removal of other pods could resolve.
     pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: false, is_error: false }
+        Self { reasons: SmallVec::from([reason.into()]), is_final: false, is_error: false }
     }
 
     /// A rejection that the removal of other pods cannot resolve.
     pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
-        Self { reasons: SmallVec::from_buf([reason.into()]), is_final: true, is_error: false }
+        Self { reasons: SmallVec::from([reason.into()]), is_final: true, is_error: false }
     }
 
     pub fn error(message: String) -> Self {

@@ -69,8 +69,8 @@ impl Attempt {
     pub(super) async fn finish(self, work: Work, slot: OwnedSemaphorePermit) {
         // A permission can take minutes, and the writes of ResourceClaims have their own limit: other pods are bound in the meantime.
         let has_claims = self.pod.spec().resource_claims.as_ref().is_some_and(|claims| !claims.is_empty());
-        let _slot =
-            Some(slot).filter(|_| !matches!(&work, Work::Bind(_, waiting) if has_claims || !waiting.is_empty()));
+        let may_take_long = matches!(&work, Work::Bind(_, waiting) if has_claims || !waiting.is_empty());
+        let _slot = (!may_take_long).then_some(slot);
         let outcome = match work {
             Work::Bind(node, waiting) => return self.bind(&node, waiting).await,
             Work::Reject(outcome) => Ok(outcome),

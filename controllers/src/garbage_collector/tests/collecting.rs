@@ -316,11 +316,18 @@ async fn an_owner_whose_kind_is_gone_counts_as_deleted_only_if_its_deletion_was_
 #[tokio::test(start_paused = true)]
 async fn a_name_cannot_add_a_subresource_or_a_query_to_a_request() {
     let mut cluster = Cluster::new([]);
-    cluster.server.put(&map("a%23b"), object("a#b", &[owner("x/proxy?watch=1", false)], &[]));
+    cluster.server.put(&map("a%23b"), object("a#b", &[owner("y?watch=1", false)], &[]));
     cluster.run_until_idle().await;
-    let (dependent, owner) = (map("a%23b"), map("x%2Fproxy%3Fwatch%3D1"));
+    let (dependent, owner) = (map("a%23b"), map("y%3Fwatch=1"));
     let expected = [format!("GET {dependent}"), format!("GET {owner}"), format!("DELETE {dependent}")];
     assert_eq!(cluster.server.requests(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_stays_if_no_object_can_have_the_name_of_its_owner() {
+    let mut cluster = Cluster::new([object("child", &[owner("x/proxy", false)], &[])]);
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.server.requests(), [format!("GET {}", map("child"))]);
 }
 
 #[tokio::test(start_paused = true)]

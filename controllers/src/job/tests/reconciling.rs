@@ -105,7 +105,7 @@ async fn the_name_of_an_owner_cannot_start_a_watch() {
     let context = testing::context(&server.client());
     context.informers.pods.apply(testing::typed(pod));
     let outcome = Controller::new(&context).orphans.reconcile(Key::new("a", "p")).await;
-    assert_eq!(server.requests()[0], "GET /apis/batch/v1/namespaces/a/jobs/%3Fwatch%3D1");
+    assert_eq!(server.requests()[0], "GET /apis/batch/v1/namespaces/a/jobs/%3Fwatch=1");
     outcome.unwrap();
 }
 

@@ -115,7 +115,9 @@ mod tests {
         client.distinguished_name.push(DnType::CommonName, "jane");
         client.distinguished_name.push(DnType::OrganizationalUnitName, "x");
         client.distinguished_name.push(DnType::OrganizationName, "contractors");
-        let issued = client.signed_by(&KeyPair::generate().unwrap(), &Issuer::from_params(&ca, &key)).unwrap();
+        let issued = client
+            .signed_by(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(), &Issuer::from_params(&ca, &key))
+            .unwrap();
 
         let mut der = issued.der().to_vec();
         let start = der.windows(UNIT.len()).position(|bytes| bytes == UNIT).unwrap();

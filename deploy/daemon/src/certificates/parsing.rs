@@ -77,7 +77,8 @@ mod tests {
         for (content, is_accepted) in [(longest_valid, true), (nested, false)] {
             let mut params = CertificateParams::default();
             params.custom_extensions.push(CustomExtension::from_oid_content(&[2, 5, 29, 19], content));
-            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let certificate =
+                params.self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
             assert_eq!(parse_certificate(certificate.der()).is_ok(), is_accepted);
         }
     }

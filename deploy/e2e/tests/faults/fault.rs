@@ -3,7 +3,7 @@
 use super::cluster::Cluster;
 use super::network::{Cut, Network};
 use anyhow::{Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeMap;

@@ -47,8 +47,9 @@ impl Certificates {
         if !is_raftsman {
             serving_names.extend([node.clone(), config.advertise_address.to_string()]);
         }
-        let own = rcgen::generate_simple_self_signed(serving_names.clone()).context("--node-name")?;
-        let self_signed = own.cert.pem() + &own.signing_key.serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let own = rcgen::CertificateParams::new(serving_names.clone()).context("--node-name")?.self_signed(&key)?;
+        let self_signed = own.pem() + &key.serialize_pem();
         Ok(Arc::new(Self { folder: config.data_dir.join(FOLDER), node, serving_names, self_signed, link, is_raftsman }))
     }
 
@@ -152,7 +153,10 @@ impl Certificates {
         // Stored first, because the cluster reserves the name of a new node for this key.
         let key_file = self.file(identity).with_extension("key");
         if !key_file.exists() {
-            files::write_private(&key_file, KeyPair::generate()?.serialize_pem().as_bytes())?;
+            files::write_private(
+                &key_file,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem().as_bytes(),
+            )?;
         }
         let key = KeyPair::from_pem(&files::read_private(&key_file)?)?;
         let csr = identity.request(&self.node, &self.serving_names, &key)?;
@@ -251,7 +255,10 @@ mod tests {
         let serving = pki.pair("a.apiserver").unwrap();
         let chain = authorities(&(serving.certificate + &pki.ca_certificate().unwrap()));
         let key = PrivateKeyDer::from_pem_slice(serving.key.as_bytes()).unwrap();
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
+        let tls = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth();
         let tls = tls.with_single_cert(chain.into_iter().map(CertificateDer::from).collect(), key).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         loop {

@@ -118,14 +118,13 @@ pub(super) async fn resolve(server: &Uri) -> Result<Vec<SocketAddr>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::join::hex;
     use rcgen::PublicKeyData;
 
     #[tokio::test]
     async fn a_token_is_not_sent_to_the_servers_of_another_saved_ca() {
         let [own, other] = ["own", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
         let (server, bearer) = (Uri::from_static("https://127.0.0.1:1"), "abcdef.0123456789abcdef".to_owned());
-        let key_hash = format!("sha256:{}", hex(&hash(&own.signing_key.subject_public_key_info())));
+        let key_hash = format!("sha256:{}", hex::encode(hash(&own.signing_key.subject_public_key_info())));
         let token = Token { bearer: bearer.clone(), ca_hashes: vec![[7; 32], hash(own.cert.der())] };
         for cluster in [
             Cluster::Raftsman { server: server.clone(), token: Some(token) },

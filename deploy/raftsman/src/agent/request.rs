@@ -1,6 +1,6 @@
 //! Requests certificates through the certificates API, as a kubelet does.
 
-use crate::join::{hash, hex};
+use crate::join::hash;
 use anyhow::Result;
 use api_machinery::machines;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -59,7 +59,7 @@ impl Identity {
         params.distinguished_name.push(DnType::OrganizationName, group);
         let id = hash(&[node.as_bytes(), &key.subject_public_key_info()].concat());
         let mut csr = CertificateSigningRequest::default();
-        csr.metadata.name = Some(format!("{}-csr-{}", self.name(), hex(&id[..16])));
+        csr.metadata.name = Some(format!("{}-csr-{}", self.name(), hex::encode(&id[..16])));
         csr.spec.request.0 = params.serialize_request(key)?.pem()?.into();
         csr.spec.signer_name = format!("kubernetes.io/{signer}");
         csr.spec.usages = Some(vec!["digital signature".to_owned(), purpose.to_owned()]);

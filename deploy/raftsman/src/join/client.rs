@@ -1,6 +1,6 @@
 //! The new server's side: fetches the keys of the cluster before the first start.
 
-use super::{PATH, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Token, hash, hex};
+use super::{PATH, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Request, Response, Token, hash};
 use crate::config::Settings;
 use crate::files;
 use crate::pki::{ENCRYPTION_FILE, Pki};
@@ -109,7 +109,7 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
     let connection = TlsConnector::from(tls(&[token.ca_hash])?).connect(name, connection).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
     let body = Request {
-        secret: hex(&token.secret),
+        secret: hex::encode(token.secret),
         name: own.name.clone().unwrap_or_default(),
         peer_url: own.listen_peer_urls.clone().unwrap_or_default(),
     };

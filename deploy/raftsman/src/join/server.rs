@@ -366,7 +366,6 @@ pub(crate) fn check_ttl(ttl: Duration) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::join::hex;
     use crate::join::tests::admission;
 
     #[test]
@@ -384,7 +383,7 @@ mod tests {
         let (_, token) = admission.invite(Duration::from_secs(60)).await.unwrap();
         let request = |name: &str| {
             let peer_url = "https://127.0.0.1:1".to_owned();
-            Request { secret: hex(&token.secret), name: name.to_owned(), peer_url }
+            Request { secret: hex::encode(token.secret), name: name.to_owned(), peer_url }
         };
         // The client disconnects while the store adds its member.
         let first = request("b");

@@ -473,7 +473,7 @@ fn reported_keys_are_safe_for_terminals_and_shells() {
 
 #[test]
 fn input_that_does_not_fit_together_is_rejected() {
-    let other_key = KeyPair::generate().unwrap();
+    let other_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     for (file, content, expected) in [
         ("pki/ca.crt", authority(&other_key), "from different clusters"),
         ("pki/ca.key", other_key.serialize_pem(), "ca.key belongs to no certificate"),

@@ -106,14 +106,14 @@ pub(super) fn leaf(signer: &Pair, leaf: &Leaf, lifetime: Duration) -> Result<Pai
             Err(_) => SanType::DnsName(name.as_str().try_into().with_context(|| format!("{name:?} is no DNS name"))?),
         });
     }
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, &issuer(signer)?)?;
     Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
 /// A new ECDSA P-256 key, PEM.
 pub(super) fn signing_key() -> Result<String> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())
 }
 
 /// The public part of a key, DER.

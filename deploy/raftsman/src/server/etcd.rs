@@ -7,7 +7,7 @@ use super::lost_store::check_lost_etcd;
 use super::{Keys, Stages, run_clients, save_first_settings, start_api, status};
 use crate::config::{Config, EtcdSettings};
 use crate::files;
-use crate::join::{hash, hex};
+use crate::join::hash;
 use crate::pki::Pki;
 use anyhow::{Context, Result, ensure};
 use daemon::{OnError, TaskKind};
@@ -68,7 +68,7 @@ async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
     if store.range(namespace).await?.kvs.is_empty() {
         check_lost_etcd(data_dir)?;
     }
-    let own = hex(&hash(pki.service_account_key()?.as_bytes()));
+    let own = hex::encode(hash(pki.service_account_key()?.as_bytes()));
     let is_missing = |key: &'static str| pb::Compare {
         key: key.into(),
         target_union: Some(pb::compare::TargetUnion::Version(0)),

@@ -37,7 +37,7 @@ async fn phase_beside(name: &str, cpu: &str, status: Value) -> Value {
     let options = Options { real: None, ..options(folder.path()).0 };
     start(api.client(), options, Arc::new(runtime), Duration::ZERO, &supervisor).await.unwrap();
     let is_new = |write: &&Write| write.path.ends_with("/pods/new/status");
-    api.until(|write| Some(&write.body["status"]["phase"]).filter(|_| is_new(&write)).cloned()).await
+    api.until(|write| is_new(&write).then(|| write.body["status"]["phase"].clone())).await
 }
 
 #[tokio::test(start_paused = true)]

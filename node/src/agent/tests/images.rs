@@ -252,7 +252,7 @@ async fn the_access_to_an_image_is_checked_for_the_id_that_the_container_gets() 
     let (folder, _agent) = start_real_node(&api, &runtime).await;
     until(|| api.writes().iter().any(|write| write.body["reason"] == "Pulled")).await;
     // From now on the name leads to a private image, as after a pull by another namespace.
-    std::fs::create_dir_all(folder.path().join(format!("pulled-images/{:x}", Sha256::digest(id)))).unwrap();
+    std::fs::create_dir_all(folder.path().join(format!("pulled-images/{}", hex::encode(Sha256::digest(id))))).unwrap();
     assert_eq!(outcome_without_pull(&api, "b").await, "ErrImageNeverPull");
 }
 

@@ -104,7 +104,7 @@ async fn with_failed_attachment(period: Option<u32>, code: tonic::Code) -> (Fake
     let volume = folder.path().join("pods/p/volumes/kubernetes.io~csi/v");
     std::fs::create_dir_all(&volume).unwrap();
     std::fs::write(volume.join("vol_data.json"), record.to_string()).unwrap();
-    let name = format!("csi-{:x}", Sha256::digest("hdn1"));
+    let name = format!("csi-{}", hex::encode(Sha256::digest("hdn1")));
     let status = json!({"attached": false, "attachError": {"errorCode": code as i32}});
     let api = FakeApi::new([
         ("nodes", node()),

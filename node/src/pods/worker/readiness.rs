@@ -44,7 +44,7 @@ impl Worker {
     /// Reports the results of readiness probes, and containers that have already ended, until the future is dropped.
     pub(super) async fn report_readiness(&self, pod: &Pod, observed: &Observed) -> Infallible {
         if is_static(pod) || self.shared.setup.is_none() {
-            return std::future::pending().await;
+            std::future::pending::<Infallible>().await;
         }
         let (mut changes, mut pod) = (self.pod.clone(), pod.clone());
         // The notification can be about anything else, such as a failed liveness probe, so the worker must get it too.

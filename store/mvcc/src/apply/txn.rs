@@ -18,7 +18,7 @@ use store_types::{KeyRange, KeyValue};
 
 /// Outcome of each transaction on the chosen path, outermost first, in the order of the operations. True if its
 /// compares succeeded.
-pub(crate) type Path = SmallVec<[bool; 4]>;
+pub(crate) type Path = SmallVec<bool, 4>;
 
 pub(crate) type PathIter<'p> = std::iter::Copied<std::slice::Iter<'p, bool>>;
 

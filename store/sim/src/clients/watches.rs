@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use store_client::{WatchEvent, WatchHandle};
 use store_types::etcdserverpb as pb;

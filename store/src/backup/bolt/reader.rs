@@ -117,7 +117,7 @@ impl Reader {
         for _ in 0..LEVELS_MAX {
             let bytes = self.page(page)?;
             let node = Node::parse(&bytes)?;
-            let Some(index) = (if last { node.elements.checked_sub(1) } else { Some(0).filter(|_| node.elements > 0) })
+            let Some(index) = (if last { node.elements.checked_sub(1) } else { (node.elements > 0).then_some(0) })
             else {
                 return Ok(None);
             };

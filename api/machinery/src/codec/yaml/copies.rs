@@ -1,6 +1,6 @@
 //! Estimates how much of a YAML document serde-saphyr copies, which none of its limits covers.
 //!
-//! After a key that is an integer, a merge key, a list or a map, it buffers the rest of the map. It does so again for each such
+//! After a key that is an integer, null, a merge key, a list or a map, it buffers the rest of the map. It does so again for each such
 //! key within the buffer, and keeps all buffers until the outermost map ends.
 
 use std::collections::HashMap;
@@ -58,11 +58,13 @@ pub(super) fn exceed_limit(text: &str) -> bool {
     for (event, _) in Parser::new_from_str_with_options(text, options).map_while(Result::ok) {
         let bytes = text_bytes(&event);
         match &event {
-            Event::Scalar(_, _, anchor, _) => estimate.add(Step::Scalar { is_text: is_text(&event), bytes }, *anchor),
-            Event::SequenceStart(_, anchor, _) => estimate.add(Step::Start { is_map: false, bytes }, *anchor),
-            Event::MappingStart(_, anchor, _) => estimate.add(Step::Start { is_map: true, bytes }, *anchor),
-            Event::SequenceEnd | Event::MappingEnd => estimate.add(Step::End, 0),
-            Event::Alias(anchor) => estimate.repeat(*anchor),
+            Event::Scalar { anchor_id, .. } => {
+                estimate.add(Step::Scalar { is_text: is_text(&event), bytes }, *anchor_id)
+            }
+            Event::SequenceStart { anchor_id, .. } => estimate.add(Step::Start { is_map: false, bytes }, *anchor_id),
+            Event::MappingStart { anchor_id, .. } => estimate.add(Step::Start { is_map: true, bytes }, *anchor_id),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => estimate.add(Step::End, 0),
+            Event::Alias { anchor_id, .. } => estimate.repeat(*anchor_id),
             _ => {}
         }
         if estimate.copies > NODES_MAX || estimate.repeated_bytes > ANCHORED_BYTES_MAX {
@@ -134,18 +136,20 @@ impl Estimate {
     }
 }
 
-/// True if the node is certainly neither an integer nor the merge key `<<`.
+/// True if the node is certainly neither an integer, null nor the merge key `<<`.
 fn is_text(node: &Event<'_>) -> bool {
-    let Event::Scalar(text, style, _, None) = node else { return false };
-    *style != ScalarStyle::Plain || !text.starts_with(|first: char| matches!(first, '0'..='9' | '+' | '-' | '<'))
+    let Event::Scalar { value: text, style, tag: None, .. } = node else { return false };
+    let is_null = text.is_empty() || text == "~" || text.eq_ignore_ascii_case("null");
+    !matches!(style, ScalarStyle::Plain { .. })
+        || !(is_null || text.starts_with(|first: char| matches!(first, '0'..='9' | '+' | '-' | '<')))
 }
 
-/// Upper bound for the text that each buffer copies with a node. A tag includes the prefix of its `%TAG` directive.
+/// Upper bound for the text that each buffer copies with a node. A tag includes the handle and the prefix of its `%TAG` directive.
 fn text_bytes(node: &Event<'_>) -> usize {
     let (bytes, tag) = match node {
-        Event::Scalar(text, _, _, tag) => (text.len(), tag),
-        Event::SequenceStart(_, _, tag) | Event::MappingStart(_, _, tag) => (0, tag),
+        Event::Scalar { value, tag, .. } => (value.len(), tag),
+        Event::SequenceStart { tag, .. } | Event::MappingStart { tag, .. } => (0, tag),
         _ => return 0,
     };
-    bytes + tag.as_ref().map_or(0, |tag| tag.to_string().len())
+    bytes + tag.as_ref().map_or(0, |tag| tag.to_string().len() + tag.original().len())
 }

@@ -6,7 +6,7 @@ use rcgen::{CertificateParams, KeyPair};
 
 /// A signed request and a certificate, both in base64.
 fn signed() -> (String, String) {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let parameters = CertificateParams::new(vec!["a.example.com".to_owned()]).unwrap();
     let request = parameters.serialize_request(&key).unwrap().pem().unwrap();
     (STANDARD.encode(request), STANDARD.encode(parameters.self_signed(&key).unwrap().pem()))
@@ -159,7 +159,8 @@ fn a_request_with_long_basic_constraints_is_not_parsed() {
     for (content, is_accepted) in [(vec![0x30, 3, 1, 1, 0xff], true), (nested, false)] {
         let mut params = rcgen::CertificateParams::default();
         params.custom_extensions.push(rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 19], content));
-        let request = params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let request =
+            params.serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()).unwrap();
         assert_eq!(api_machinery::certificates::parse_request(request.der()).is_ok(), is_accepted);
     }
 }

@@ -76,7 +76,10 @@ fn a_key_of_another_certificate_causes_a_warning() {
         let data = json!({"tls.crt": BASE64_STANDARD.encode(certificate), "tls.key": BASE64_STANDARD.encode(key)});
         Secret.warnings(&secret("kubernetes.io/tls", data), None)
     };
-    let (own, other) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let (own, other) = (
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    );
     let certificate = rcgen::CertificateParams::default().self_signed(&own).unwrap().pem();
     assert_eq!(of(&certificate, &own.serialize_pem()), [""; 0]);
     assert_eq!(of(&certificate, &other.serialize_pem()), ["tls: private key does not match public key"]);

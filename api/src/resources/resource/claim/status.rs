@@ -8,6 +8,7 @@ use crate::registry::strategy::Cx;
 use crate::resources::check;
 use crate::resources::pod_spec::affinity::validate_node_selector;
 use crate::resources::value::{has, list, remove, same, set, text};
+use api_machinery::addresses::parse_cidr;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::status::Status;
 use serde_json::Value;
@@ -143,12 +144,12 @@ fn validate_device(device: &Value, allocated: &BTreeSet<[&str; 4]>, path: &Path,
     }
     items(network, "ips", ADDRESSES_MAX, &path, errors, |address, path, errors| {
         let address = address.as_str().unwrap_or("");
-        match address.parse::<ipnet::IpNet>() {
-            Ok(parsed) if parsed.to_string() == address => {}
-            Ok(parsed) => {
+        match parse_cidr(address) {
+            Some(parsed) if parsed.to_string() == address => {}
+            Some(parsed) => {
                 errors.push(Error::invalid(path, address, format!("must be in canonical form (\"{parsed}\")")));
             }
-            Err(_) => {
+            None => {
                 let text = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
                 errors.push(Error::invalid(path, address, text));
             }

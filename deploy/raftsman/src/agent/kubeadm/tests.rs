@@ -2,7 +2,6 @@ use super::*;
 use crate::agent::certificates::CA_FILE;
 use crate::agent::join::first_contact;
 use crate::agent::settings::Cluster;
-use crate::join::hex;
 use api_machinery::codec::DecodeError;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -18,7 +17,7 @@ fn certificate(name: &str) -> CertifiedKey<KeyPair> {
 }
 
 fn key_hash(ca: &CertifiedKey<KeyPair>) -> KeyHash {
-    format!("sha256:{}", hex(&hash(&ca.signing_key.subject_public_key_info()))).parse().unwrap()
+    format!("sha256:{}", hex::encode(hash(&ca.signing_key.subject_public_key_info()))).parse().unwrap()
 }
 
 async fn listen() -> (TcpListener, Uri) {
@@ -37,7 +36,11 @@ async fn serve(listener: TcpListener, own: &CertifiedKey<KeyPair>, bundles: Vec<
         json!({"data": {"kubeconfig": kubeconfig}}).to_string()
     });
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-    let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(vec![own.cert.der().clone()], key);
+    let tls = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key);
     let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
     while let Ok(connection) = tls.accept(listener.accept().await.unwrap().0).await {
         let body = bodies.next().unwrap();
@@ -91,7 +94,8 @@ async fn a_ca_is_not_saved_unless_the_server_has_a_certificate_of_it() {
 async fn the_saved_ca_is_that_of_the_verified_response() {
     let ((listener, server), real) = (listen().await, certificate("127.0.0.1"));
     // It has the name and the public key of the real one, but the attacker has chosen its expiry and signed it.
-    let (mut params, attacker) = (rcgen::CertificateParams::default(), KeyPair::generate().unwrap());
+    let (mut params, attacker) =
+        (rcgen::CertificateParams::default(), KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(2100, 1, 1);
     let forged = params.signed_by(&real.signing_key, &rcgen::Issuer::from_params(&params, &attacker)).unwrap();
