@@ -237,7 +237,7 @@ impl Controller {
                     // The volume may be deleted with its data, so that the server decides if the claim is gone.
                     None => {
                         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
-                        // An invalid name does not prove that, so it stays an error.
+                        // An invalid name is an error: the claim may exist under its correct name.
                         api.get_opt(&key.name).await?.map(Arc::new)
                     }
                 }

@@ -34,7 +34,7 @@ pub const MEMORY_PER_INPUT_BYTE: usize = 2;
 pub const RESET_STREAM_BYTES: usize = 512;
 /// Upper bound for the concurrent streams of a connection. A server that uses [`Frames`] must not allow more.
 pub const OPEN_STREAMS_MAX: u32 = 100;
-/// Most memory of a decoded header block without headers. h2 reserves up to 96 entries, depending on the earlier blocks.
+/// Maximum memory of an empty header block after decoding. h2 reserves up to 96 entries, depending on the earlier blocks.
 const EMPTY_BLOCK_BYTES: usize = 11 * 1024;
 /// Size of a new input buffer of h2. It can grow to four times the length of a frame.
 const BUFFER_BYTES_MIN: usize = 8 * 1024;

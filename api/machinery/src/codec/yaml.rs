@@ -129,9 +129,9 @@ fn limits(text: &str) -> Options {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         // As in go-yaml. File modes such as 0400 are written in this way.
         legacy_octal_numbers: true,
-        // As in go-yaml, keys such as `on` and `y` are booleans, too.
+        // Reads unquoted keys such as `on` and `y` as booleans, as go-yaml does.
         no_schema: true,
-        // Only structs need this, and it keeps a second copy of each tag.
+        // This check applies only to structs, which we do not decode. It would keep a second copy of each tag.
         reject_tagged_field_names: false,
         with_snippet: false,
         // The parser queues comments without a limit in some places, and fails after 32 of them in others.
