@@ -14,7 +14,6 @@ pub(crate) mod json;
 mod order;
 mod rename;
 mod splice;
-mod walk;
 pub(crate) mod write;
 mod yaml;
 mod yaml_list;

@@ -48,6 +48,7 @@ fn pod() -> GroupVersionKind {
 fn decoding_bodies_and_patches_stays_within_the_memory_limit() {
     duplicates();
     nested_aliases();
+    nested_anchors();
     bodies();
     protobuf();
     json_patches();
@@ -80,6 +81,13 @@ fn nested_aliases() {
     assert!(bytes < 4 * 1024 * 1024, "{bytes} bytes for a body of {}", body.len());
 }
 
+fn nested_anchors() {
+    let anchors: String = (0..60).map(|level| format!("&a{level} [")).collect();
+    let body = format!("{anchors}{}{}", "[],".repeat(10_000), "]".repeat(60));
+    let ((), bytes) = peak(|| codec::decode(Format::Yaml, body.as_bytes()).map(drop).expect("valid YAML"));
+    assert!(bytes < 4 * 1024 * 1024, "{bytes} bytes for a body of {}", body.len());
+}
+
 fn bodies() {
     let json = [
         filled("[0", ",0", "]"),
@@ -92,16 +100,16 @@ fn bodies() {
     ];
     let yaml = [
         filled("", "- a: 0\n", ""),
-        // After a key that is a number, the parser keeps the rest of the document.
+        // serde-saphyr's decoder keeps the rest of the document after a key that is a number. Ours must not.
         filled("1: 0\nb:\n", "- a\n", ""),
         format!("{{1{}}}", (0..124_000).map(|number| format!(",a{number}")).collect::<String>()),
         format!("{{~{}}}", (0..124_000).map(|number| format!(",a{number}")).collect::<String>()),
         filled("a: b\n", "\t#\n", ""),
         format!("a:\n{}  b: {}", "#\n".repeat(100), below_keys("<<", &"a,".repeat(50_000))),
-        // It keeps another copy for each such key, or merge key, around a value.
+        // Nor may it keep a copy for each such key, or merge key, around a value.
         below_keys("1", &"a,".repeat(50_000)),
         below_keys("<<", &"a,".repeat(50_000)),
-        // These copies include tags and texts with escapes, also those that an alias or a directive repeats.
+        // Tags and texts with escapes, also those that an alias or a directive repeats.
         format!("a: &a \"\\t{}\"\nb: {}", "x".repeat(16_000), below_keys("<<", &"*a ,".repeat(300))),
         below_keys("<<", &format!("\"\\t{}\",", "x".repeat(3_000_000))),
         format!("%TAG !t! {}\n--- {}", "x".repeat(1_000), below_keys("<<", &"!t!a a,".repeat(3_500))),

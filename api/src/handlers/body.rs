@@ -19,7 +19,7 @@ impl Call<'_> {
     /// Reads the whole body, up to the server's limit. If it is long or `application/yaml`, also waits for a turn of the user and a thread.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
         let bytes = body_limit::read(body).await?;
-        // Aliases and the buffers of the parser can expand short YAML to tens of megabytes.
+        // Aliases can expand short YAML to tens of megabytes.
         let is_yaml = negotiate::media_type(&self.head.headers).eq_ignore_ascii_case("application/yaml");
         if bytes.len() > BRIEF_OBJECT_BYTES_MAX || is_yaml {
             self.wait_for_thread(bytes.len()).await?;

@@ -135,16 +135,6 @@ impl Budget {
     /// [`Self::push`] if the name can be that of a struct field. The many leaves of `managedFields`, such as `f:name`, get no defaults.
     pub(crate) fn insert(&self, map: &mut Map<String, Value>, name: String, value: Value) -> Result<(), Exceeded> {
         self.text(name.len())?;
-        self.insert_counted(map, name, value)
-    }
-
-    /// Like [`Self::insert`], for a name that has already been counted.
-    pub(super) fn insert_counted(
-        &self,
-        map: &mut Map<String, Value>,
-        name: String,
-        value: Value,
-    ) -> Result<(), Exceeded> {
         if value.as_object().is_some_and(Map::is_empty) && name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             self.take(NODE_BYTES)?;
         }

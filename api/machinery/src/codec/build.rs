@@ -1,4 +1,4 @@
-//! Builds a [`Value`] from any self-describing format. Limits depth and memory, and collects duplicate fields.
+//! Builds a [`Value`] from JSON. Limits depth and memory, and collects duplicate fields.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -161,15 +161,6 @@ impl<'de> Visitor<'de> for Seed<'_> {
         Ok(Value::Number(value.into()))
     }
 
-    /// As in go-yaml, an integer of more than 64 bits becomes a float.
-    fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
-        self.visit_f64(value as f64)
-    }
-
-    fn visit_u128<E: Error>(self, value: u128) -> Result<Value, E> {
-        self.visit_f64(value as f64)
-    }
-
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
         Ok(Number::from_f64(value).map_or(Value::Null, Value::Number))
     }
@@ -179,21 +170,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
         Ok(Value::String(value.to_owned()))
     }
 
-    fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        self.findings.within(self.findings.budget.text(value.len()))?;
-        Ok(Value::String(value))
-    }
-
     fn visit_unit<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
@@ -207,67 +185,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Value, A::Error> {
         let mut out = Map::new();
-        while let Some(name) = fields.next_key_seed(Key)? {
-            // Before the value, because a YAML alias can repeat a long name at each level.
-            self.findings.within(self.findings.budget.text(name.len()))?;
+        while let Some(name) = fields.next_key::<String>()? {
             let place = Place { parent: self.at, step: Step::Field(&name) };
             if value::find(&out, &name).is_some() {
                 self.findings.duplicate(&place);
             }
             let value = fields.next_value_seed(self.below(&place)?)?;
-            self.findings.within(self.findings.budget.insert_counted(&mut out, name, value))?;
+            self.findings.within(self.findings.budget.insert(&mut out, name, value))?;
         }
         Ok(Value::Object(out))
-    }
-}
-
-/// A map key. In YAML it can be any scalar, which is converted to a string.
-struct Key;
-
-impl<'de> DeserializeSeed<'de> for Key {
-    type Value = String;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl Visitor<'_> for Key {
-    type Value = String;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a scalar key")
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<String, E> {
-        Ok(value.to_owned())
-    }
-
-    fn visit_string<E>(self, value: String) -> Result<String, E> {
-        Ok(value)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<String, E> {
-        Ok(value.to_string())
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<String, E> {
-        Ok(value.to_string())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<String, E> {
-        Ok(value.to_string())
-    }
-
-    fn visit_i128<E>(self, value: i128) -> Result<String, E> {
-        Ok(value.to_string())
-    }
-
-    fn visit_u128<E>(self, value: u128) -> Result<String, E> {
-        Ok(value.to_string())
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<String, E> {
-        Ok(value.to_string())
     }
 }
