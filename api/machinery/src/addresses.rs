@@ -1,16 +1,23 @@
 //! Reads the IP addresses and networks of stored objects. Kubernetes has long accepted leading zeros in them, as decimal numbers.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
+
+/// Parses an address, also one such as `010.0.0.1` (Kubernetes: `ParseIPSloppy`).
+pub fn parse_ip(text: &str) -> Option<IpAddr> {
+    without_leading_zeros(text).parse().ok()
+}
 
 /// Parses a network in CIDR notation, also one such as `010.0.0.0/8` (Kubernetes: `ParseCIDRSloppy`).
 pub fn parse_cidr(text: &str) -> Option<IpNet> {
     let (address, length) = text.split_once('/')?;
     let length = length.parse().ok().filter(|_| !length.starts_with('+'))?;
-    IpNet::new(without_leading_zeros(address).parse().ok()?, length).ok()
+    IpNet::new(parse_ip(address)?, length).ok()
 }
 
 /// The address without leading zeros in the numbers of its IPv4 part.
-pub fn without_leading_zeros(address: &str) -> String {
+fn without_leading_zeros(address: &str) -> String {
     let (head, numbers) = address.split_at(address.rfind(':').map_or(0, |at| at + 1));
     if !numbers.contains('.') {
         return address.to_owned();

@@ -4,7 +4,7 @@ mod notation;
 mod references;
 
 use crate::resources::value::{list, quantity, same, texts};
-use api_machinery::addresses::without_leading_zeros;
+use api_machinery::addresses::{parse_cidr, parse_ip};
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::quantity::Quantity;
 use api_machinery::schema::Schema;
@@ -211,13 +211,13 @@ pub(crate) fn immutable_fields(new: &Value, old: &Value, keys: &[&'static str], 
 
 /// An IP address that all parsers read in the same way: without leading zeros, and not IPv4-mapped.
 pub(crate) fn ip(value: &str, path: &Path, errors: &mut ErrorList) {
-    match (value.parse::<IpAddr>(), without_leading_zeros(value).parse::<IpAddr>()) {
+    match (value.parse::<IpAddr>(), parse_ip(value)) {
         (Ok(address), _) if is_mapped(address) => {
             errors.push(Error::invalid(path, value, "must not be an IPv4-mapped IPv6 address"));
         }
         (Ok(_), _) => {}
-        (Err(_), Ok(_)) => errors.push(Error::invalid(path, value, "must not have leading 0s")),
-        (Err(_), Err(_)) => {
+        (Err(_), Some(_)) => errors.push(Error::invalid(path, value, "must not have leading 0s")),
+        (Err(_), None) => {
             let text = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
             errors.push(Error::invalid(path, value, text));
         }
@@ -242,7 +242,7 @@ fn is_mapped(address: IpAddr) -> bool {
 
 /// An address that can belong to a host: not unspecified, loopback or link-local.
 pub(crate) fn ordinary_ip(value: &str, path: &Path, errors: &mut ErrorList) {
-    let Ok(address) = without_leading_zeros(value).parse::<IpAddr>() else {
+    let Some(address) = parse_ip(value) else {
         errors.push(Error::invalid(path, value, "must be a valid IP address"));
         return;
     };
@@ -275,14 +275,12 @@ pub(crate) fn cidr(value: &str, path: &Path, errors: &mut ErrorList) {
     let (address, length) = value.split_once('/').unwrap_or((value, ""));
     let has_zeros = length.len() > 1 && length.starts_with('0') || address.parse::<IpAddr>().is_err();
     let strict = value.parse::<ipnet::IpNet>().ok().filter(|_| !has_zeros);
-    let text = match (strict, length.parse::<u8>()) {
-        (Some(net), _) if is_mapped(net.addr()) => "must not have an IPv4-mapped IPv6 address",
-        (Some(net), _) if net != net.trunc() => "must not have bits set beyond the prefix length",
-        (Some(_), _) => return,
-        (None, Ok(bits)) if format!("{}/{bits}", without_leading_zeros(address)).parse::<ipnet::IpNet>().is_ok() => {
-            "must not have leading 0s in IP or prefix length"
-        }
-        _ => "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+    let text = match strict {
+        Some(net) if is_mapped(net.addr()) => "must not have an IPv4-mapped IPv6 address",
+        Some(net) if net != net.trunc() => "must not have bits set beyond the prefix length",
+        Some(_) => return,
+        None if parse_cidr(value).is_some() => "must not have leading 0s in IP or prefix length",
+        None => "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
     };
     errors.push(Error::invalid(path, value, text));
 }

@@ -7,7 +7,6 @@ use api_machinery::names::{self, DRIVER_NAME_BYTES_MAX};
 use api_machinery::selector::validate_label_selector;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// Longest domain in the name of a signer.
 const SIGNER_DOMAIN_BYTES_MAX: usize = 253;
@@ -103,11 +102,6 @@ fn first_invalid_label(value: &str, check: fn(&str) -> names::Problems, path: &P
                 .map(|problem| Error::invalid(path, value, format!("validating label {quoted}: {problem}"))),
         );
     }
-}
-
-/// Parses an address as kube-apiserver does for old objects: with leading zeros.
-pub(crate) fn parse_ip(value: &str) -> Option<IpAddr> {
-    super::without_leading_zeros(value).parse().ok()
 }
 
 /// A CIDR in canonical form.

@@ -193,7 +193,7 @@ fn validate_spec(spec: &Value, tolerated: Tolerated, errors: &mut ErrorList) {
 }
 
 fn no_address(host: &str, path: &Path, errors: &mut ErrorList) {
-    if check::parse_ip(host).is_some() {
+    if api_machinery::addresses::parse_ip(host).is_some() {
         errors.push(Error::invalid(path, host, "must be a DNS name, not an IP address"));
     }
 }
