@@ -28,7 +28,7 @@ use crate::handlers::{Handlers, Kubelets};
 use crate::health::{Health, Root};
 use crate::http::accept::Acceptor;
 use crate::http::connections::Connections;
-use crate::http::tls::{self, ServerTls, TlsError, TlsMaterial};
+use crate::http::tls::{self, ServerTls, TlsConfig, TlsError, TlsMaterial};
 use crate::outbound::turns::Turns;
 use crate::registry::{Registry, Settings};
 use crate::{aggregation, resources};
@@ -132,7 +132,7 @@ pub fn start(config: Config, supervisor: &Supervisor) -> LocalBoxFuture<'_, Resu
 
 async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle, StartError> {
     let client_ca = tls::certificates(&config.client_ca_pem, "the client CA")?;
-    let tls = Arc::new(ServerTls::new(tls::server_config(&config.tls, &client_ca)?));
+    let tls = Arc::new(ServerTls::new(TlsConfig::new(&config.tls, &client_ca)?));
     let front_proxy_ca = config.front_proxy.as_ref().map(front_proxy_ca).transpose()?;
     let front_proxy_ca = Arc::new(ClientCa::new(front_proxy_ca.unwrap_or_default()));
     let key = SigningKey::from_pem(&config.service_account_signing_key_pem)?;
@@ -336,7 +336,7 @@ impl Handle {
         kubelet_client: &KubeletClient,
     ) -> Result<(), StartError> {
         let client_ca = tls::certificates(client_ca_pem, "the client CA")?;
-        let tls = tls::server_config(serving, &client_ca)?;
+        let tls = TlsConfig::new(serving, &client_ca)?;
         let verifier = Verifier::new(&client_ca)?;
         let kubelets = Kubelets::new(kubelet_client).map_err(StartError::NodeClient)?;
         self.tls.replace(tls);

@@ -68,11 +68,11 @@ impl<S: Service> Acceptor<S> {
                 }
             };
             let entry = self.connections.accept(address.ip());
-            let (tls, service, stop) = (self.tls.acceptor(), Arc::clone(&self.service), self.stop.clone());
+            let (tls, service, stop) = (self.tls.current(), Arc::clone(&self.service), self.stop.clone());
             self.tasks.spawn(async move {
                 let deadline = Duration::from_secs(HANDSHAKE_DEADLINE_SECONDS);
                 let outcome = tokio::select! {
-                    outcome = tokio::time::timeout(deadline, handshake(tls, stream, entry.usage())) => outcome,
+                    outcome = tokio::time::timeout(deadline, handshake(&tls, stream, entry.usage())) => outcome,
                     () = entry.usage().closed() => return,
                 };
                 entry.established();

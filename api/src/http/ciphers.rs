@@ -1,11 +1,40 @@
-//! Selects the faster implementation of TLS 1.3 ciphers for this CPU; see `decisions/2026-12-28-ciphers-of-ring.md`.
+//! Selects the ciphers and curves of the listeners, and the faster implementation of AES for this CPU; see
+//! `decisions/2026-12-28-ciphers-of-ring.md`.
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
+use rustls::server::ClientHello;
+use rustls::{CipherSuite, NamedGroup};
+
+const AES_128: [CipherSuite; 3] = [
+    CipherSuite::TLS13_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+    CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+];
+const CHACHA: [CipherSuite; 3] = [
+    CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
+    CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256,
+    CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+];
 
 /// The cryptography of the listeners. Key exchange and signatures are always those of AWS-LC.
+/// As in kube-apiserver, AES-128 comes first, because it is the fastest cipher.
 pub(super) fn provider() -> CryptoProvider {
-    let provider = aws_lc_rs::default_provider();
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| !AES_128.contains(&suite.suite()));
     if is_ring_faster() { with_aes_of_ring(provider) } else { provider }
+}
+
+/// True if the client lists ChaCha20 before AES-GCM. Clients do so if their CPU has no instructions for AES.
+pub(super) fn prefers_chacha(hello: &ClientHello<'_>) -> bool {
+    let is_supported = |id: &&CipherSuite| aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().any(|suite| suite.suite() == **id);
+    hello.cipher_suites().iter().find(is_supported).is_some_and(|first| CHACHA.contains(first))
+}
+
+/// True if the client lists X25519 or P-256, and does not list P-384 before them.
+pub(super) fn prefers_smaller_curve(hello: &ClientHello<'_>) -> bool {
+    let is_curve =
+        |group: &&NamedGroup| matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1 | NamedGroup::secp384r1);
+    hello.named_groups().unwrap_or_default().iter().find(is_curve).is_some_and(|first| *first != NamedGroup::secp384r1)
 }
 
 fn with_aes_of_ring(mut provider: CryptoProvider) -> CryptoProvider {

@@ -1,6 +1,7 @@
 //! The TLS handshake of a client. Its input counts as memory of the connection until the handshake ends.
 
 use crate::auth::user::MASTERS;
+use crate::http::tls::TlsConfig;
 use crate::http::usage::{Usage, WorkingBytes};
 use daemon::yielding::Yielding;
 use std::io::{self, IoSlice};
@@ -9,13 +10,12 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// Estimated copies that rustls keeps of each message: in its input buffer or parsed, and in the transcript.
 const INPUT_COPIES: usize = 2;
 
-pub(super) async fn handshake(tls: TlsAcceptor, tcp: TcpStream, usage: &Arc<Usage>) -> io::Result<TlsStream<Socket>> {
+pub(super) async fn handshake(tls: &TlsConfig, tcp: TcpStream, usage: &Arc<Usage>) -> io::Result<TlsStream<Socket>> {
     api_streams::configure(&tcp)?;
     let memory = WorkingBytes::new(Some(usage), 0);
     tls.accept(Socket {

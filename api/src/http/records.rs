@@ -105,31 +105,16 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Records<I> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::tls::{TlsMaterial, server_config};
+    use crate::http::tls;
     use futures::FutureExt;
-    use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-    use tokio_rustls::{TlsAcceptor, TlsConnector, client};
+    use tokio_rustls::client;
 
     const SOCKET_BYTES: usize = 4096;
 
     async fn connect(large_buffers: &'static Semaphore) -> (Records<DuplexStream>, client::TlsStream<DuplexStream>) {
-        let pair = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
-        let material =
-            TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(pair.cert.der().clone()).unwrap();
-        let client = rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let (near, far) = tokio::io::duplex(SOCKET_BYTES);
-        let (server, client) = tokio::join!(
-            TlsAcceptor::from(server_config(&material, &[]).unwrap()).accept(near),
-            TlsConnector::from(Arc::new(client)).connect("server".try_into().unwrap(), far),
-        );
-        (Records { large_buffers, ..Records::new(server.unwrap(), true) }, client.unwrap())
+        let (server, client) = tls::tests::connect(rustls::crypto::aws_lc_rs::default_provider(), SOCKET_BYTES).await;
+        (Records { large_buffers, ..Records::new(server, true) }, client)
     }
 
     /// Writes until the stream waits for its client, and returns the number of bytes.

@@ -3,15 +3,20 @@
 //! An untrusted client certificate must get 401, as from kube-apiserver, but rustls would end the handshake. So the
 //! handshake accepts any certificate whose private key the client holds, and the authentication filter verifies the chain.
 
+use super::ciphers;
 use daemon::certificates::check_lengths;
 use parking_lot::RwLock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::Acceptor;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, NamedGroup, ServerConfig, SignatureScheme};
+use std::io;
 use std::sync::Arc;
-use tokio_rustls::TlsAcceptor;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 
 /// The serving certificate and its key, as PEM.
 #[derive(Clone)]
@@ -51,18 +56,66 @@ pub fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer
     Ok(chain)
 }
 
-/// The TLS configuration of a listener. The subjects of `client_ca` are sent to clients, as a hint which certificate to use.
-///
-/// # Errors
-/// See [`TlsError`].
-pub fn server_config(
+/// The TLS configuration of a listener.
+#[derive(Debug)]
+pub struct TlsConfig {
+    with_p384: ServerConfig,
+    without_p384: ServerConfig,
+}
+
+impl TlsConfig {
+    /// The subjects of `client_ca` are sent to clients, as a hint which certificate to use.
+    ///
+    /// # Errors
+    /// See [`TlsError`].
+    pub fn new(material: &TlsMaterial, client_ca: &[CertificateDer<'static>]) -> Result<Self, TlsError> {
+        let mut without_p384 = ciphers::provider();
+        without_p384.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+        Ok(Self {
+            with_p384: server_config(ciphers::provider(), material, client_ca)?,
+            without_p384: server_config(without_p384, material, client_ca)?,
+        })
+    }
+
+    /// Performs the handshake of a client, with the cheapest key exchange and cipher that suit it.
+    pub(super) async fn accept<I: AsyncRead + AsyncWrite + Unpin>(&self, socket: I) -> io::Result<TlsStream<I>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let hello = start.client_hello();
+        // rustls ranks P-384 above smaller curves, whatever the client prefers. That costs CPU time and another round trip.
+        let mut config =
+            if ciphers::prefers_smaller_curve(&hello) { self.without_p384.clone() } else { self.with_p384.clone() };
+        config.ignore_client_order = !ciphers::prefers_chacha(&hello);
+        start.into_stream(Arc::new(config)).await
+    }
+}
+
+/// The TLS configuration for new connections of all listeners. It can be replaced at any time.
+#[derive(Debug)]
+pub struct ServerTls(RwLock<Arc<TlsConfig>>);
+
+impl ServerTls {
+    pub fn new(config: TlsConfig) -> Self {
+        Self(RwLock::new(Arc::new(config)))
+    }
+
+    pub fn replace(&self, config: TlsConfig) {
+        *self.0.write() = Arc::new(config);
+    }
+
+    pub(super) fn current(&self) -> Arc<TlsConfig> {
+        Arc::clone(&self.0.read())
+    }
+}
+
+fn server_config(
+    provider: CryptoProvider,
     material: &TlsMaterial,
     client_ca: &[CertificateDer<'static>],
-) -> Result<Arc<ServerConfig>, TlsError> {
+) -> Result<ServerConfig, TlsError> {
     let chain = certificates(&material.cert_chain_pem, "the serving certificate")?;
     let key = daemon::certificates::private_key(&material.key_pem)
         .map_err(|error| TlsError::Pem { what: "the serving key", reason: error.to_string() })?;
-    let provider = Arc::new(super::ciphers::provider());
+    let provider = Arc::new(provider);
     let verifier = AnyClient { hints: subjects(client_ca), provider: Arc::clone(&provider) };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
@@ -72,26 +125,7 @@ pub fn server_config(
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
-}
-
-/// The TLS configuration for new connections of all listeners. It can be replaced at any time.
-#[derive(Debug)]
-pub struct ServerTls(RwLock<Arc<ServerConfig>>);
-
-impl ServerTls {
-    pub fn new(config: Arc<ServerConfig>) -> Self {
-        Self(RwLock::new(config))
-    }
-
-    pub fn replace(&self, config: Arc<ServerConfig>) {
-        *self.0.write() = config;
-    }
-
-    /// Performs handshakes with the present configuration.
-    pub fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(Arc::clone(&self.0.read()))
-    }
+    Ok(config)
 }
 
 fn subjects(certificates: &[CertificateDer<'static>]) -> Vec<DistinguishedName> {
@@ -154,12 +188,72 @@ impl ClientCertVerifier for AnyClient {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider, kx_group};
+    use rustls::{ClientConfig, HandshakeKind, RootCertStore};
+    use tokio::io::DuplexStream;
+    use tokio_rustls::{TlsConnector, client};
+
+    /// The server's and the client's side of a connection in memory, whose socket holds `socket_bytes`.
+    pub(in crate::http) async fn connect(
+        client_provider: CryptoProvider,
+        socket_bytes: usize,
+    ) -> (TlsStream<DuplexStream>, client::TlsStream<DuplexStream>) {
+        let pair = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let material =
+            TlsMaterial { cert_chain_pem: pair.cert.pem().into(), key_pem: pair.signing_key.serialize_pem().into() };
+        let config = TlsConfig::new(&material, &[]).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(pair.cert.der().clone()).unwrap();
+        let client = ClientConfig::builder_with_provider(client_provider.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let (near, far) = tokio::io::duplex(socket_bytes);
+        let connector = TlsConnector::from(Arc::new(client));
+        tokio::try_join!(config.accept(near), connector.connect("server".try_into().unwrap(), far)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_client_gets_its_first_key_exchange_without_another_round_trip() {
+        use kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
+        for kx_groups in [
+            vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1],
+            // The order of Go before 1.24, and so of older releases of kubectl.
+            vec![X25519, SECP256R1, SECP384R1],
+            vec![SECP256R1, SECP384R1],
+            vec![SECP384R1, X25519],
+            vec![SECP384R1],
+        ] {
+            let first = kx_groups[0].name();
+            let (server, _) = connect(CryptoProvider { kx_groups, ..default_provider() }, 16 * 1024).await;
+            let session = server.get_ref().1;
+            assert_eq!(session.negotiated_key_exchange_group().map(|group| group.name()), Some(first));
+            assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_gets_aes_128_unless_it_prefers_chacha() {
+        use cipher_suite::{
+            TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+            TLS13_CHACHA20_POLY1305_SHA256 as CHACHA,
+        };
+        for (cipher_suites, wanted) in [
+            (vec![AES_256, CHACHA, AES_128], AES_128),
+            (vec![CHACHA, AES_128, AES_256], CHACHA),
+            (vec![AES_256, CHACHA], AES_256),
+        ] {
+            let (server, _) = connect(CryptoProvider { cipher_suites, ..default_provider() }, 16 * 1024).await;
+            assert_eq!(server.get_ref().1.negotiated_cipher_suite(), Some(wanted));
+        }
+    }
 
     #[test]
     fn a_chain_of_empty_certificates_ends_the_handshake() {
-        let verifier = AnyClient { hints: Vec::new(), provider: Arc::new(crate::http::ciphers::provider()) };
+        let verifier = AnyClient { hints: Vec::new(), provider: Arc::new(ciphers::provider()) };
         let leaf = CertificateDer::from(vec![0_u8; 300]);
         assert!(verifier.verify_client_cert(&leaf, &vec![leaf.clone(); 200], UnixTime::now()).is_ok());
         let empty = vec![CertificateDer::from(Vec::<u8>::new()); 20_000];

@@ -42,7 +42,7 @@ impl Target {
             CertificateDer::pem_slice_iter(&pem(&user["client-certificate-data"])?).collect::<Result<Vec<_>, _>>()?;
         let key = PrivateKeyDer::from_pem_slice(&pem(&user["client-key-data"])?)?;
         let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-        // The first choice of client-go. kube-apiserver selects it in any order, whereas Raftsman follows the client.
+        // The first choice of client-go. Older builds of Raftsman follow the order of the client.
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()?

@@ -5,7 +5,7 @@ use crate::pki::Ca;
 use api::http::accept::{Acceptor, HANDSHAKE_DEADLINE_SECONDS};
 use api::http::connection::Service;
 use api::http::connections::{Connections, Limits};
-use api::http::tls::{self, ServerTls, TlsMaterial};
+use api::http::tls::{ServerTls, TlsConfig, TlsMaterial};
 use api::http::{Body, Peer, RequestBody};
 use daemon::frames::{END_HEADERS, END_STREAM};
 use daemon::{OnError, Supervisor, TaskKind};
@@ -56,7 +56,7 @@ async fn listen(ca: &Ca, limits: Limits, service: Arc<impl Service>) -> (SocketA
     let address = listener.local_addr().expect("an address");
     let acceptor = Acceptor {
         listener,
-        tls: Arc::new(ServerTls::new(tls::server_config(&material, &[]).expect("usable"))),
+        tls: Arc::new(ServerTls::new(TlsConfig::new(&material, &[]).expect("usable"))),
         service,
         connections: Arc::new(Connections::new(limits)),
         stop: CancellationToken::new(),
