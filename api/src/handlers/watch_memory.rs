@@ -12,7 +12,8 @@ const LARGE_BYTES_MIN: usize = 16 * 1024;
 /// Smaller events count once they wait, or if their total in a batch exceeds this, as when a lease deletes many objects in one revision.
 /// Most batches are sent at once, and counting them would slow down every event.
 const UNCOUNTED_BYTES_MAX: usize = 128 * 1024;
-/// Small events that are measured to estimate the memory of all of them. Thousands of watches can have such a batch.
+/// Sample size for the memory of a batch, separately for its small and large events. Measuring all events is too slow with
+/// 100,000 watches.
 const MEASURED_EVENTS_MAX: usize = 8;
 
 /// Counts as memory of the connection. It is 0 while the watch waits for events.
@@ -59,6 +60,15 @@ impl Batch {
 
     fn add_small(&mut self, items: &[Arc<WatchItem>]) {
         self.small.extend(items.iter().filter(|item| !is_large(item)).map(Arc::downgrade));
+    }
+
+    /// Estimates the memory of the batch. `share` measures the part of one event that counts for this watch.
+    fn estimate_bytes(&self, share: impl Fn(&Weak<WatchItem>) -> usize) -> usize {
+        // The watch and this batch each have a reference to every event.
+        let estimate =
+            |items: &[Weak<WatchItem>]| sampled_sum(items, MEASURED_EVENTS_MAX, &share) + 2 * size_of_val(items);
+        // The maximum, not the sum: both numbers include the events from the store's history.
+        (estimate(&self.large) + estimate(&self.small)).max(self.unshared_bytes)
     }
 }
 
@@ -118,13 +128,7 @@ impl Kept for WatchMemory {
             let owners = item.strong_count().max(1);
             item.upgrade().map_or(0, |item| item.kept_bytes() / owners)
         };
-        let batch = self.0.lock();
-        let large_bytes: usize = batch.large.iter().map(share).sum();
-        // The watch and this batch each have a reference to every event.
-        let references_bytes = 2 * size_of_val(&batch.small[..]);
-        let small_bytes = sampled_sum(&batch.small, MEASURED_EVENTS_MAX, share) + references_bytes;
-        // The maximum, not the sum: both numbers include the events from the store's history.
-        (large_bytes + small_bytes).max(batch.unshared_bytes)
+        self.0.lock().estimate_bytes(share)
     }
 }
 
@@ -135,4 +139,21 @@ fn is_large(item: &WatchItem) -> bool {
 /// The length of the larger state of an event.
 fn object_bytes(item: &WatchItem) -> usize {
     item.object().into_iter().chain(item.previous()).map(|state| state.json_bytes_max()).max().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    #[test]
+    fn few_large_events_are_measured_and_the_references_to_all_count() {
+        let (batch, measured) =
+            (Batch { large: (0..250).map(|_| Weak::new()).collect(), ..Batch::default() }, Cell::new(0));
+        let bytes = batch.estimate_bytes(|_| {
+            measured.update(|count| count + 1);
+            0
+        });
+        assert_eq!((bytes, measured.get()), (250 * 16, MEASURED_EVENTS_MAX));
+    }
 }

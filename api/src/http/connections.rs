@@ -73,7 +73,7 @@ struct Table {
     handshakes: HashMap<IpAddr, VecDeque<u64>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Open {
     address: IpAddr,
     usage: Arc<Usage>,
@@ -130,8 +130,9 @@ impl Connections {
     /// Otherwise a stranger could exceed the limits for all clients with many addresses, each of which uses less than a user.
     pub(crate) fn enforce(&self) {
         self.budgets.remove_unused();
-        let table = self.table.lock();
-        let open = || table.open.values().filter(|open| !open.usage.is_closed());
+        // A copy, so that the threads of connections that end or finish their handshake do not wait for the measurements.
+        let all: Vec<Open> = self.table.lock().open.values().cloned().collect();
+        let open = || all.iter().filter(|open| !open.usage.is_closed());
 
         let unauthenticated = || open().filter(|open| open.usage.user().is_none());
         close_quiet(unauthenticated(), excess(unauthenticated().count(), self.limits.unauthenticated));

@@ -108,6 +108,22 @@ async fn an_estimate_that_is_too_high_once_closes_no_connection_of_another_clien
 }
 
 #[tokio::test]
+async fn the_table_is_not_locked_while_connections_are_measured() {
+    struct TooLargeIfLocked(Arc<Connections>);
+    impl crate::http::body::Kept for TooLargeIfLocked {
+        fn kept_bytes(&self) -> usize {
+            if self.0.table.is_locked() { 2 * LIMITS.memory_bytes } else { 0 }
+        }
+    }
+    let connections = Arc::new(Connections::new(LIMITS));
+    let measured = open(&connections, address(1), Some("a"), 1);
+    let kept = Arc::new(TooLargeIfLocked(Arc::clone(&connections)));
+    measured[0].usage().keep(Arc::<TooLargeIfLocked>::downgrade(&kept));
+    connections.enforce();
+    assert_eq!(closed(&measured), 0);
+}
+
+#[tokio::test]
 async fn the_input_of_unauthenticated_connections_has_a_limit_of_its_own() {
     let connections = Arc::new(Connections::new(LIMITS));
     let known = open(&connections, address(1), Some("a"), 1);
