@@ -6,7 +6,7 @@ use super::watch_body::{EncodedView, Encoder, WatchBody};
 use super::watch_custom::CustomEvents;
 use super::watch_table::TableFrames;
 use super::{Call, table};
-use crate::auth::user::MASTERS;
+use crate::auth::user::{MASTERS, UserInfo};
 use crate::http::{Body, respond};
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
@@ -19,6 +19,9 @@ use std::time::Duration;
 /// Watches without `timeoutSeconds` end after a random time between this and its double, so that clients do not all
 /// reconnect at once.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
+/// Longer watches of a node end after this time. A watch is authorized only at its start, but a node loses its access to an object
+/// when its pod is deleted. The kubelet asks for 5 to 10 minutes.
+const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// A watch that starts more than this many changes behind the cache waits for a turn of its user. Scanning them can take milliseconds.
 const BRIEF_CHANGES_MAX: usize = 256;
@@ -32,10 +35,7 @@ impl Call<'_> {
         validate_watch(query)?;
         // Watches ignore `limit`, but kube-apiserver rejects an invalid one.
         query.number("limit")?;
-        let timeout = match query.number("timeoutSeconds")? {
-            None | Some(0) => TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random::<f64>()),
-            Some(seconds) => Duration::from_secs(seconds.max(0).unsigned_abs()),
-        };
+        let timeout = timeout(query.number("timeoutSeconds")?, &self.cx.user);
         let start = match query.revision().map_err(of_watch)? {
             None => WatchStart::Unset,
             Some(0) => WatchStart::Any,
@@ -107,4 +107,26 @@ impl Call<'_> {
 pub(super) fn of_watch(status: Status) -> Status {
     let text = status.message.trim_start_matches("invalid resource version: ").to_owned();
     Status::failure(500, "", text)
+}
+
+/// The duration of a watch with this `timeoutSeconds`.
+fn timeout(seconds: Option<i64>, user: &UserInfo) -> Duration {
+    let wanted = match seconds {
+        None | Some(0) => TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random::<f64>()),
+        Some(seconds) => Duration::from_secs(seconds.max(0).unsigned_abs()),
+    };
+    if user.node_name().is_some() { wanted.min(NODE_TIMEOUT_MAX) } else { wanted }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_watches_of_nodes_have_a_maximum_duration() {
+        let node = UserInfo::new("system:node:n1", ["system:nodes"]);
+        assert_eq!(timeout(Some(999_999_999), &node), NODE_TIMEOUT_MAX);
+        assert_eq!(timeout(Some(600), &node).as_secs(), 600);
+        assert_eq!(timeout(Some(999_999_999), &UserInfo::new("jane", ["dev"])).as_secs(), 999_999_999);
+    }
 }

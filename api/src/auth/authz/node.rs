@@ -239,8 +239,11 @@ impl NodeAuthorizer {
 
     fn pod(&self, node: &str, attributes: &Attributes<'_>) -> Outcome {
         match (attributes.subresource, attributes.verb) {
-            ("", "get") => self.related(node, Kind::Pod, attributes),
+            ("", "get") => {
+                self.related(node, Kind::Pod, attributes).or_else(|_| self.related(node, Kind::MirrorPod, attributes))
+            }
             ("", "list" | "watch") if attributes.selects("spec.nodeName", node) => Ok(()),
+            // Not for a mirror pod: the node chooses its name, and would see earlier and later pods of other nodes with that name.
             ("", "list" | "watch") if !attributes.name.is_empty() => self.related(node, Kind::Pod, attributes),
             ("", "list" | "watch") => deny("can only list/watch pods with spec.nodeName field selector"),
             // NodeRestriction limits these to mirror pods and to pods of the node.

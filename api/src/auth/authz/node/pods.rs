@@ -28,8 +28,10 @@ const SWEEP_INTERVAL_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     ConfigMap,
+    MirrorPod,
     PersistentVolume,
     PersistentVolumeClaim,
+    /// A pod other than a mirror pod.
     Pod,
     ResourceClaim,
     Secret,
@@ -265,7 +267,7 @@ fn objects_of(pod: &Stored) -> Arc<[Object]> {
     let object = |kind, name: &str| Object { kind, namespace: Arc::clone(&namespace), name: name.into() };
     let mut objects = vec![object(Kind::Pod, pod.name())];
     match pod.decode() {
-        Ok(pod) if meta::annotation(&pod, MIRROR_ANNOTATION).is_some() => {}
+        Ok(pod) if meta::annotation(&pod, MIRROR_ANNOTATION).is_some() => objects[0].kind = Kind::MirrorPod,
         Ok(pod) => {
             objects.extend(references(&pod).iter().map(|(kind, name)| object((*kind).into(), name)));
             objects.extend(resource_claims(&pod).map(|name| object(Kind::ResourceClaim, name)));

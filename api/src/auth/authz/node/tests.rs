@@ -414,3 +414,15 @@ async fn a_node_may_get_only_its_own_certificate_requests() {
         assert_eq!(cluster.ask("n1", "get", &what).await, want, "{what}");
     }
 }
+
+#[tokio::test]
+async fn a_mirror_pod_does_not_let_its_node_watch_other_pods_of_that_name() {
+    let cluster = Cluster::start();
+    let metadata = json!({"name": "db-3", "namespace": "a", "uid": "1", "annotations": {MIRROR_ANNOTATION: "1"}});
+    cluster.write(&json!({"metadata": metadata, "spec": {"nodeName": "n1"}})).await;
+    assert_eq!(cluster.ask("n1", "get", "a@pods/db-3").await, "ok");
+    for verb in ["list", "watch"] {
+        assert_eq!(cluster.ask("n1", verb, "a@pods/db-3").await, UNRELATED);
+        assert_eq!(cluster.ask("n1", verb, "a@pods/db-3?spec.nodeName=n1").await, "ok");
+    }
+}
