@@ -4,7 +4,7 @@
 //! rule.
 
 use crate::auth::user::{MASTERS, UserInfo};
-use crate::filters::request_info::RequestInfo;
+use crate::filters::request_info::{RequestInfo, Verb};
 use crate::filters::{authorize, impersonate};
 use crate::follow::{RETRY_INTERVAL, follow};
 use crate::http::{Body, respond};
@@ -51,7 +51,7 @@ pub(crate) struct Permit {
 #[derive(Debug)]
 struct PermitState {
     blocked: Arc<Blocked>,
-    /// One for each user that is not exempt.
+    /// The forms of the request that rules can match, for each user that is not exempt.
     targets: Box<[Target]>,
     waker: AtomicWaker,
     /// True if the request was blocked at the latest [`Permits::wake_blocked`].
@@ -70,7 +70,19 @@ impl Blocked {
         if self.count.load(Ordering::Relaxed) == 0 || is_exempt(info, user) {
             return Ok(());
         }
-        self.apply_rules(info, user, headers)
+        targets(info, user, headers).try_for_each(|target| self.apply_rules(info, &target))
+    }
+
+    /// Checks an update or patch as a create. The handler returns the error if the request would create its object. Other requests pass.
+    ///
+    /// # Errors
+    /// 403 if a rule blocks such creates.
+    pub(crate) fn check_create(&self, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
+        let can_create = matches!(info.verb(), Verb::Update | Verb::Patch);
+        if self.count.load(Ordering::Relaxed) == 0 || is_exempt(info, user) || !can_create {
+            return Ok(());
+        }
+        self.apply_rules(info, &create_target(info, user, headers))
     }
 
     /// Checks the sender of a request with impersonation headers, before these cause calls of an authorization webhook. Public paths are
@@ -87,11 +99,11 @@ impl Blocked {
         if self.count.load(Ordering::Relaxed) == 0 || user.in_group(MASTERS) || !impersonate::is_requested(headers) {
             return Ok(());
         }
-        self.apply_rules(info, user, headers)
+        targets(info, user, headers).try_for_each(|target| self.apply_rules(info, &target))
     }
 
-    fn apply_rules(&self, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
-        let Some(name) = self.find(&target(info, user, headers)) else { return Ok(()) };
+    fn apply_rules(&self, info: &RequestInfo, target: &Target) -> Result<(), Status> {
+        let Some(name) = self.find(target) else { return Ok(()) };
         let resource = GroupResource { group: info.group(), resource: info.resource() };
         let why = format!(
             "an administrator has blocked such requests with the rule {name:?} in the ConfigMap {NAMESPACE}/{CONFIG_MAP}"
@@ -110,7 +122,7 @@ impl Blocked {
         // Extension API servers can upgrade a request for any path, which then has no time limit.
         let is_stream = info.is_long_running() || api_streams::headers::upgrade(headers).is_some();
         let affected = users.iter().copied().filter(|user| is_stream && !is_exempt(info, user));
-        let targets: Box<[Target]> = affected.map(|user| target(info, user, headers)).collect();
+        let targets: Box<[Target]> = affected.flat_map(|user| targets(info, user, headers)).collect();
         if targets.is_empty() {
             return None;
         }
@@ -259,6 +271,13 @@ fn is_exempt(info: &RequestInfo, user: &UserInfo) -> bool {
     user.in_group(MASTERS) || authorize::is_public_read(info)
 }
 
+/// The forms of a request that rules can match. A WebSocket for exec begins with GET, but is also authorized as a create.
+fn targets(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> impl Iterator<Item = Target> {
+    let is_connection = matches!(info.subresource(), "exec" | "attach" | "portforward" | "proxy");
+    let is_create = is_connection && api_streams::headers::upgrade(headers).is_some();
+    std::iter::once(target(info, user, headers)).chain(is_create.then(|| create_target(info, user, headers)))
+}
+
 fn target(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Target {
     let suffix = match info.subresource() {
         "" => String::new(),
@@ -268,12 +287,17 @@ fn target(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Target {
     let full = GroupResource { group, resource }.to_string();
     let resources = match info.is_resource() {
         true => [format!("{resource}{suffix}"), format!("{full}{suffix}")],
-        false => [info.path().to_owned(), String::new()],
+        // Documents are served with and without trailing slashes.
+        false => ["", "/"].map(|end| format!("{}{end}", info.path().trim_end_matches('/'))),
     };
     let user_agent = headers.get(USER_AGENT).map(|agent| &agent.as_bytes()[..agent.len().min(USER_AGENT_BYTES_MAX)]);
     let user_agent = String::from_utf8_lossy(user_agent.unwrap_or_default()).into_owned();
     let (user, verb) = (user.name.clone(), info.verb().as_str());
     Target { user, user_agent, verb, resources }
+}
+
+fn create_target(info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Target {
+    Target { verb: "create", ..target(info, user, headers) }
 }
 
 fn store(registry: &Registry) -> Result<&ResourceStore, Status> {
@@ -321,6 +345,23 @@ mod tests {
         assert!(blocked.check(&pods, &UserInfo::new("jane", [MASTERS]), &headers).is_ok());
         blocked.set(Vec::new());
         assert!(blocked.check(&pods, &jane, &headers).is_ok());
+    }
+
+    #[test]
+    fn a_rule_matches_the_other_forms_of_its_request() {
+        let (blocked, jane) = (Blocked::default(), UserInfo::new("jane", ["dev"]));
+        let websocket = api_streams::headers::upgrading(::http::HeaderValue::from_static("websocket"));
+        for (rule, path, headers, is_blocked) in [
+            ("resource=/openapi/v2", "/openapi/v2/", &HeaderMap::new(), true),
+            ("resource=/openapi/v2/", "/openapi/v2", &HeaderMap::new(), true),
+            ("verb=create,resource=pods/exec", "/api/v1/namespaces/a/pods/b/exec", &websocket, true),
+            ("verb=create", "/api/v1/namespaces/a/pods/b/log", &websocket, false),
+            ("verb=create", "/api/v1/namespaces/a/pods/b/proxy", &HeaderMap::new(), false),
+        ] {
+            blocked.set(vec![Block::parse("a", rule).expect("a valid rule")]);
+            let info = RequestInfo::from_parts(&Method::GET, path, "").expect("a good path");
+            assert_eq!(blocked.check(&info, &jane, headers).is_err(), is_blocked, "{rule} {path}");
+        }
     }
 
     #[test]

@@ -76,6 +76,9 @@ impl Call<'_> {
 
     /// Checks that the user may create objects, for an update that creates one.
     pub(super) async fn may_create(&self) -> Result<(), Status> {
+        if let Some(status) = self.cx.blocked_create.get() {
+            return Err(Status::clone(status));
+        }
         let requested = Attributes::of_request(&self.cx.user, &self.cx.info);
         let attributes = Attributes { verb: "create", namespace: self.namespace(), ..requested };
         if self.registry().authorizer().permits(&attributes).await {

@@ -10,6 +10,7 @@ use crate::registry::memory::Reserved;
 use crate::registry::{Kind, Registry};
 use crate::snapshot::Routes;
 use api_machinery::patch::PatchCost;
+use api_machinery::status::Status;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -45,6 +46,8 @@ pub struct RequestContext {
     pub(crate) growth: Mutex<Option<Reserved>>,
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,
+    /// The error for an update or patch that would create its object, if an administrator has blocked such creates.
+    pub(crate) blocked_create: OnceLock<Box<Status>>,
     warnings: Mutex<Vec<String>>,
     routes: OnceLock<Arc<Routes>>,
     renewed: OnceLock<Arc<Routes>>,
@@ -66,6 +69,7 @@ impl RequestContext {
             new_values_bytes: OnceLock::new(),
             growth: Mutex::new(None),
             is_authorized: AtomicBool::new(false),
+            blocked_create: OnceLock::new(),
             warnings: Mutex::new(Vec::new()),
             routes: OnceLock::new(),
             renewed: OnceLock::new(),

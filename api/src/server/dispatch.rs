@@ -287,6 +287,10 @@ impl App {
             metrics::request(info, Labels::default(), status.http_code(), None);
             return handlers::reject(info.query(), request.headers(), &status);
         }
+        if let Err(status) = users.iter().try_for_each(|user| self.blocked.check_create(info, user, request.headers()))
+        {
+            cx.blocked_create.get_or_init(|| Box::new(status));
+        }
         if let (Some(permit), Some(connection)) = (&permit, &cx.connection) {
             connection.permits.add(permit);
         }

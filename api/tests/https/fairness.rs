@@ -292,6 +292,26 @@ async fn an_administrator_can_block_a_user_and_end_the_block() {
 }
 
 #[tokio::test]
+async fn a_rule_against_creates_blocks_only_the_applies_that_create() {
+    let server = server().await;
+    server.grant("jane", &["list", "create", "patch"], "configmaps", &[]).await;
+    let mut admin = server.admin().await;
+    let mut jane = server.dial(Some(&server.ca.client("jane", "dev"))).connect(server.address).await;
+    assert_eq!(admin.post(CONFIG_MAPS, config_map("old")).await.code, 201);
+    // The rule against lists shows when the server has loaded both.
+    let rules = json!({"metadata": {"name": "blocked-requests"}, "data": {"a": "verb=create", "b": "verb=list"}});
+    assert_eq!(admin.post("/api/v1/namespaces/kube-system/configmaps", rules).await.code, 201);
+    until(&mut jane, CONFIG_MAPS, |reply| reply.text.contains("blocked such requests")).await;
+    for (name, code) in [("old", 200), ("new", 403)] {
+        let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}).to_string();
+        let (path, headers) =
+            (format!("{CONFIG_MAPS}/{name}?fieldManager=test"), [("content-type", "application/apply-patch+yaml")]);
+        let reply = jane.ask(Method::PATCH, &path, &headers, body.into_bytes()).await;
+        assert_eq!(reply.code, code, "{}", reply.text);
+    }
+}
+
+#[tokio::test]
 async fn impersonation_does_not_evade_a_block() {
     let server = server().await;
     server.grant("jane", &["impersonate"], "users", &[]).await;
