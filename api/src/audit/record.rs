@@ -6,6 +6,8 @@ use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode, managed_fields};
 use crate::auth::UserInfo;
 use crate::filters::contain::Panicked;
+use crate::filters::deadline;
+use crate::http::usage::{Usage, unless_closed};
 use crate::http::{Body, respond};
 use crate::registry::memory::Reserved;
 use ::http::{HeaderMap, Response, StatusCode};
@@ -16,10 +18,14 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+/// Longest response body in the event of a write; YAML can exceed it. Shorter bodies stay in memory until their event is written, even if
+/// their connection is closed. The seats of Priority and Fairness limit their number.
+const WRITE_RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Annotation of events whose object is missing because it was too large or could not be decoded.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 /// Annotations from all calls of one webhook for one request. Further ones are dropped.
@@ -185,7 +191,7 @@ impl Record {
         if self.settings.omits_managed_fields { managed_fields::without(json) } else { json }
     }
 
-    /// Makes [`Self::respond`] do nothing, because the task of a write calls [`Self::complete`]. The task has the result of the
+    /// Makes [`Self::respond`] do nothing, because the task of a write calls [`Self::complete_write`]. The task has the result of the
     /// write even if the client has disconnected or got a timeout.
     pub(crate) fn leave_to_task(&self) {
         self.is_left_to_task.store(true, Relaxed);
@@ -196,8 +202,35 @@ impl Record {
         if self.is_left_to_task.load(Relaxed) { response } else { self.complete(is_long_running, response).await }
     }
 
+    /// Records the response of a write, which counts as memory of the connection until the event is written. Waits for `turn`, unless
+    /// the body is too long to record.
+    pub(crate) async fn complete_write(
+        self: Arc<Self>,
+        response: Response<Body>,
+        connection: Option<&Arc<Usage>>,
+        turn: impl Future<Output = ()>,
+    ) -> Response<Body> {
+        let bytes = response.body().whole().map_or(0, |body| body.len());
+        let _held = connection.map(|usage| usage.hold_until_dropped(bytes));
+        if bytes <= WRITE_RESPONSE_BYTES_MAX {
+            turn.await;
+            return self.complete(false, response).await;
+        }
+        if self.settings.level == Level::RequestResponse {
+            self.annotate(TRUNCATED, "true");
+        }
+        let mut writing = pin!(self.complete(false, respond::text(response.status(), "")));
+        if unless_closed(connection.map(Arc::as_ref), &mut writing).await.is_some() {
+            return response;
+        }
+        drop(response);
+        writing.await;
+        // The connection is being closed. If the client still gets this 504, it treats the outcome as unknown.
+        deadline::exceeded()
+    }
+
     /// Records the response, and writes the events that are due before it is sent.
-    pub(crate) async fn complete(self: Arc<Self>, is_long_running: bool, response: Response<Body>) -> Response<Body> {
+    async fn complete(self: Arc<Self>, is_long_running: bool, response: Response<Body>) -> Response<Body> {
         if let Some(Panicked(message)) = response.extensions().get() {
             let status = Status::failure(500, reason::INTERNAL_ERROR, format!("APIServer panic'd: {message}"));
             self.event.lock().status = Some(status);

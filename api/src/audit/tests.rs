@@ -1,6 +1,7 @@
 //! Events of clients that disconnect while the log is slow, and of responses for whose objects there is no memory.
 
 mod turns;
+mod writes;
 
 use super::objects::OBJECT_BYTES_MAX;
 use super::*;

@@ -389,8 +389,8 @@ impl App {
             let mut response = contain::read(None, write_threads::run(end, pin!(app.authorized(&cx, request)))).await;
             if let Some(audit) = &cx.audit {
                 let bytes = response.body().whole().map_or(0, |body| body.len());
-                app.wait_to_audit(&cx.user, bytes).await;
-                response = Arc::clone(audit).complete(false, response).await;
+                let turn = app.wait_to_audit(&cx.user, bytes);
+                response = Box::pin(Arc::clone(audit).complete_write(response, cx.connection.as_ref(), turn)).await;
             }
             // After the event is written, so that a slow disk cannot collect events of clients that have disconnected.
             drop(slot);
