@@ -6,9 +6,8 @@
 mod der;
 
 use crate::resources::certificates::is_signed;
+use api_machinery::certificates::pem::encode_certificate;
 use api_machinery::certificates::{Request, attribute_text, parse_request, request_der};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use der::{explicit, integer, oid, sequence, tlv};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, SigningKey};
@@ -28,8 +27,6 @@ const SERIAL_BYTES: usize = 16;
 const SUBJECT: [u8; 9] = [6, 8, 7, 9, 17, 10, 11, COMMON_NAME, SERIAL_NUMBER];
 const COMMON_NAME: u8 = 3;
 const SERIAL_NUMBER: u8 = 5;
-/// Characters per line of PEM.
-const PEM_LINE: usize = 64;
 
 /// Failure to issue a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -126,7 +123,7 @@ impl Authority {
             explicit(3, sequence(&extensions)),
         ]);
         let signature = self.key.sign(&body)?;
-        Ok(pem(&sequence(&[body, self.algorithm.clone(), der::bit_string(&signature, 0)])))
+        Ok(encode_certificate(&sequence(&[body, self.algorithm.clone(), der::bit_string(&signature, 0)])))
     }
 
     fn extensions<'a>(&self, usages: impl IntoIterator<Item = &'a str>) -> Result<Vec<Vec<u8>>, IssueError> {
@@ -182,13 +179,6 @@ fn serial() -> [u8; SERIAL_BYTES] {
     let mut serial: [u8; SERIAL_BYTES] = rand::random();
     serial[0] = serial[0] & 0x7f | 0x40;
     serial
-}
-
-/// Encodes a certificate as PEM.
-pub fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines: Vec<&str> = text.as_bytes().chunks(PEM_LINE).filter_map(|line| std::str::from_utf8(line).ok()).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
 }
 
 #[cfg(test)]

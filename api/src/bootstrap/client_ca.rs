@@ -5,10 +5,9 @@ use super::Bootstrap;
 use crate::aggregation::proxy;
 use crate::config::FrontProxy;
 use crate::registry::{Part, Registry};
+use api_machinery::certificates::pem::encode_certificate;
 use api_machinery::status::Status;
 use api_machinery::value;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use daemon::certificates::parse_certificate;
 use jiff::Timestamp;
 use parking_lot::RwLock;
@@ -30,8 +29,6 @@ const PROXY_HEADERS: [(&str, &str); 4] = [
     ("requestheader-group-headers", proxy::GROUP),
     ("requestheader-extra-headers-prefix", proxy::EXTRA_PREFIX),
 ];
-/// Characters per line of a PEM block.
-const LINE_CHARS: usize = 64;
 
 /// The certificates of the client CA, which can be replaced while the server runs.
 #[derive(Debug, Default)]
@@ -119,26 +116,16 @@ fn combined(known: &str, ours: &Certificates, now: Timestamp) -> String {
             all.push(certificate);
         }
     }
-    all.iter().map(pem).collect()
+    all.iter().map(|certificate| encode_certificate(certificate)).collect()
 }
 
 fn is_valid(certificate: &CertificateDer<'_>, now: Timestamp) -> bool {
     parse_certificate(certificate).is_ok_and(|(_, parsed)| parsed.validity().not_after.timestamp() > now.as_second())
 }
 
-fn pem(certificate: &CertificateDer<'_>) -> String {
-    let text = STANDARD.encode(certificate);
-    let mut out = String::from("-----BEGIN CERTIFICATE-----\n");
-    for line in text.as_bytes().chunks(LINE_CHARS) {
-        out.extend(line.iter().copied().map(char::from));
-        out.push('\n');
-    }
-    out + "-----END CERTIFICATE-----\n"
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{encode_certificate as pem, *};
     use rcgen::{CertificateParams, KeyPair};
 
     fn ca(not_after_year: i32) -> CertificateDer<'static> {
@@ -161,7 +148,7 @@ mod tests {
         let published = combined(&(pem(&other) + "rubbish\n" + &pem(&expired)));
         assert_eq!(published, pem(&other) + &pem(&ours));
         assert_eq!(combined(&published), published);
-        assert!(published.lines().all(|line| line.len() <= LINE_CHARS));
+        assert!(published.lines().all(|line| line.len() <= 64));
         let new = ca(2095);
         client_ca.replace(vec![ours.clone(), new.clone()]);
         let published = combined(&published);

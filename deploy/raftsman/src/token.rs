@@ -4,7 +4,7 @@ use crate::join::{hash, unhex};
 use crate::pki::Facts;
 use crate::{config, data_dir, https, kubeconfig, runtimes};
 use anyhow::{Context, Result, ensure};
-use api::auth::authority::pem as to_pem;
+use api_machinery::certificates::pem::encode_certificate;
 use api_machinery::machines::TOKEN_GROUP;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -130,7 +130,9 @@ fn ca_hashes(cluster: &kube::Config) -> Result<Vec<[u8; 32]>> {
     let issuer = Facts::of(&String::from_utf8_lossy(&admin)).ok().map(|facts| facts.issuer);
     let trusted = cluster.root_cert.as_deref().unwrap_or_default();
     ensure!(!trusted.is_empty(), "the kubeconfig has no CA");
-    let signer = trusted.iter().position(|ca| Facts::of(&to_pem(ca)).is_ok_and(|facts| Some(facts.subject) == issuer));
+    let signer = trusted
+        .iter()
+        .position(|ca| Facts::of(&encode_certificate(ca)).is_ok_and(|facts| Some(facts.subject) == issuer));
     Ok(trusted.iter().skip(signer.unwrap_or(0)).map(|ca| hash(ca)).collect())
 }
 

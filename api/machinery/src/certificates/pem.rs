@@ -1,4 +1,4 @@
-//! Reads PEM blocks like Go's `encoding/pem`: text between blocks and malformed blocks are skipped.
+//! Reads and writes PEM blocks like Go's `encoding/pem`. Text between blocks and malformed blocks are skipped.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,6 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
+/// Bytes that fill one line of 64 characters.
+const LINE_BYTES: usize = 48;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
@@ -14,6 +16,11 @@ pub struct Block {
     /// True if lines such as `Proc-Type: 4,ENCRYPTED` precede the content.
     pub has_headers: bool,
     pub der: Vec<u8>,
+}
+
+pub fn encode_certificate(der: &[u8]) -> String {
+    let lines: String = der.chunks(LINE_BYTES).map(|line| STANDARD.encode(line) + "\n").collect();
+    format!("{BEGIN}CERTIFICATE{DASHES}\n{lines}{END}CERTIFICATE{DASHES}\n")
 }
 
 /// The blocks of a text, in order. A block begins at the last line that can begin one before the end, so that the time is

@@ -120,7 +120,7 @@ fn padding_after_the_key_of_a_request_hides_no_extensions() {
     let info = sequence(&[integer(&[0]), name, padded, explicit(0, Vec::new())]);
     let signature = der::bit_string(&key.sign(&info).expect("signs"), 0);
     let signed = sequence(&[info, der::algorithm(key.algorithm()).expect("known"), signature]);
-    let request = pem(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
+    let request = encode_certificate(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
     let hour = SignedDuration::from_hours(1);
     let issued = authority().0.issue(request.as_bytes(), ["client auth"], hour, Timestamp::now()).expect("issued");
     let (_, block) = x509_parser::pem::parse_x509_pem(issued.as_bytes()).expect("PEM");
@@ -139,7 +139,7 @@ fn names_that_approvers_do_not_see_are_not_signed() {
         let info = sequence(&[integer(&[0]), sequence(subject), public, attributes]);
         let signature = der::bit_string(&key.sign(&info).expect("signs"), 0);
         let signed = sequence(&[info, der::algorithm(key.algorithm()).expect("known"), signature]);
-        let request = pem(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
+        let request = encode_certificate(&signed).replace(" CERTIFICATE", " CERTIFICATE REQUEST");
         authority.issue(request.as_bytes(), ["client auth"], SignedDuration::from_hours(1), Timestamp::now()).is_ok()
     };
     let user = |name: &str| der::attribute(&[0x55, 0x04, COMMON_NAME], name);

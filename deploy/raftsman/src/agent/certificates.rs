@@ -7,8 +7,8 @@ use crate::config::Config;
 use crate::files;
 use crate::pki::Facts;
 use anyhow::{Context, Result, bail, ensure};
-use api::auth::authority::pem as to_pem;
 use api_machinery::certificates::pem;
+use api_machinery::certificates::pem::encode_certificate;
 use api_machinery::machines;
 use api_machinery::status::STORED_BYTES_EXCEEDED;
 use base64::Engine;
@@ -91,7 +91,7 @@ impl Certificates {
             let pem = stored.map_or_else(|| self.self_signed.clone(), |(pem, _)| pem);
             crate::pki::Pair { certificate: pem.clone(), key: pem }
         });
-        let client_ca: String = self.link.authorities().iter().map(|der| to_pem(der)).collect();
+        let client_ca: String = self.link.authorities().iter().map(|der| encode_certificate(der)).collect();
         crate::server::nodes::certificates(serving, client_ca)
     }
 
@@ -131,7 +131,8 @@ impl Certificates {
         let newest = new.pop();
         new.retain(|ca| old.contains(ca));
         new.extend(newest);
-        let (text, file) = (new.iter().map(|der| to_pem(der)).collect::<String>(), self.folder.join(CA_FILE));
+        let (text, file) =
+            (new.iter().map(|der| encode_certificate(der)).collect::<String>(), self.folder.join(CA_FILE));
         if new == old && files::read(&file).is_ok_and(|saved| saved == text) {
             return Ok(());
         }
@@ -144,7 +145,7 @@ impl Certificates {
         let Ok(Some((_, facts))) = self.stored(identity) else { return true };
         // A server adds a new CA after the old one.
         let authorities = self.link.authorities();
-        let successor = authorities.iter().skip(1).next_back().and_then(|der| Facts::of(&to_pem(der)).ok());
+        let successor = authorities.iter().skip(1).next_back().and_then(|der| Facts::of(&encode_certificate(der)).ok());
         facts.is_due() || self.is_raftsman && successor.is_some_and(|ca| ca.subject != facts.issuer)
     }
 
@@ -295,13 +296,13 @@ mod tests {
         let mut exchange = pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap();
         pki.apply(&exchange).unwrap();
         let both = pki.ca_certificate().unwrap();
-        let new = to_pem(&authorities(&both)[1]);
+        let new = encode_certificate(&authorities(&both)[1]);
         let (forged, leaf) = (attacker.ca_certificate().unwrap(), pki.pair("a.apiserver").unwrap().certificate);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let agent = agent_of(&listener, &old, folder.path());
         // As if an earlier attempt had replaced the file, but failed to sync its folder.
-        let saved: String = authorities(&both).iter().map(|der| to_pem(der)).collect();
+        let saved: String = authorities(&both).iter().map(|der| encode_certificate(der)).collect();
         files::write_public(&folder.path().join(CA_FILE), saved.as_bytes()).unwrap();
         for (phase, published, want) in [
             (Phase::Trust, format!("{old}{forged}{leaf}"), both.clone()),

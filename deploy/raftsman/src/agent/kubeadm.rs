@@ -6,7 +6,7 @@ use crate::files;
 use crate::join::{hash, unhex};
 use crate::pki::Facts;
 use anyhow::{Context, Result, ensure};
-use api::auth::authority::pem as to_pem;
+use api_machinery::certificates::pem::encode_certificate;
 use api_machinery::codec::{self, Format};
 use api_machinery::value::items_at;
 use base64::Engine;
@@ -58,7 +58,7 @@ pub(super) async fn discover_ca(server: &Uri, hashes: &[KeyHash]) -> Result<Stri
 
 /// True if the certificate, which is DER, has one of these keys.
 pub(super) fn is_pinned(ca: &[u8], hashes: &[KeyHash]) -> bool {
-    Facts::of(&to_pem(ca)).is_ok_and(|ca| hashes.contains(&KeyHash(hash(&ca.public_key))))
+    Facts::of(&encode_certificate(ca)).is_ok_and(|ca| hashes.contains(&KeyHash(hash(&ca.public_key))))
 }
 
 /// Returns a file with the cluster's KubeletConfiguration, if it has one. It is fetched only once, as by `kubeadm join`, so that
@@ -101,7 +101,7 @@ fn pinned(cluster_info: &ConfigMap, hashes: &[KeyHash]) -> Result<String> {
     let encoded = clusters.iter().find_map(|named| named["cluster"]["certificate-authority-data"].as_str());
     let published = String::from_utf8(STANDARD.decode(encoded.context("cluster-info has no CA")?)?)?;
     let trusted: String =
-        authorities(&published).iter().filter(|ca| is_pinned(ca, hashes)).map(|ca| to_pem(ca)).collect();
+        authorities(&published).iter().filter(|ca| is_pinned(ca, hashes)).map(|ca| encode_certificate(ca)).collect();
     ensure!(!trusted.is_empty(), "no CA of the cluster matches --discovery-token-ca-cert-hash");
     Ok(trusted)
 }
