@@ -5,6 +5,7 @@
 //! everything below it is unmounted: removing through a mount would delete files of the host ([`mounts`]).
 
 pub mod atomic;
+pub mod certificates;
 pub(crate) mod claims;
 mod disk;
 pub(crate) mod exclusive;
@@ -15,6 +16,7 @@ pub(crate) mod ownership;
 pub mod payload;
 pub mod sub_path;
 pub mod tokens;
+pub mod trust_bundles;
 mod turns;
 pub(crate) mod users;
 

@@ -5,6 +5,8 @@
 
 #[path = "containers/attacks.rs"]
 mod attacks;
+#[path = "containers/certificates.rs"]
+mod certificates;
 #[path = "containers/cluster.rs"]
 mod cluster;
 #[path = "containers/confinement.rs"]
@@ -78,6 +80,10 @@ const SCENARIOS: &[Scenario] = &[
     ("StatefulSet with volumes", volumes::a_stateful_set_keeps_the_data_of_its_pods),
     ("PersistentVolumes of an administrator", volumes::static_volumes_are_bound_and_mounted),
     ("unsupported volumes and missing secrets", setup::unsupported_volumes_and_missing_secrets_are_reported),
+    (
+        "certificate and trust bundle of a pod",
+        certificates::a_pod_gets_a_certificate_and_the_trust_bundle_of_its_signer,
+    ),
     ("nested volumes", volumes::a_volume_can_be_inside_a_read_only_volume),
     ("restart of a failed container", restarts::a_failed_container_is_restarted),
     ("exit code and reason of a container", restarts::the_status_has_the_exit_code_and_reason_of_a_container),

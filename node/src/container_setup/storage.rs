@@ -19,13 +19,16 @@ use crate::memory::huge_pages;
 use crate::pods::ephemeral;
 use crate::pods::observed::{containers, uid};
 use crate::pods::resources::Size;
+use crate::volumes::certificates::{Certificates, Requester};
 use crate::volumes::claims::{Bound, Found, Remote};
 use crate::volumes::mounts::is_mounted;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::tokens::Tokens;
+use crate::volumes::trust_bundles::TrustBundles;
 use crate::volumes::{claims, exclusive, in_volumes, on_node, payload, users, volume_folder};
 use api_client::volumes::{PodClaim, claims_of_pod};
 use api_machinery::quantity::Quantity;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{EphemeralContainer, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource;
 use std::collections::btree_map::Entry;
@@ -39,7 +42,7 @@ pub(super) use devices::devices;
 pub(crate) use local::make_folder;
 pub(crate) use removal::Folder;
 
-/// Time between two updates of the files from ConfigMaps, secrets and tokens (kubelet: `syncFrequency`).
+/// Time between two updates of the files from ConfigMaps, secrets, tokens and certificates (kubelet: `syncFrequency`).
 pub const REFRESH: Duration = Duration::from_secs(60);
 const EMPTY_DIR: &str = "empty-dir";
 const NFS: &str = "nfs";
@@ -52,6 +55,7 @@ const CLAIM: &str = "local-volume";
 #[derive(Debug, Default)]
 pub struct State {
     tokens: Tokens,
+    certificates: Certificates,
     made_at: Option<Instant>,
     made_from: Metadata,
     /// Number of ephemeral containers at that time. A new one can mount further volumes.
@@ -136,17 +140,24 @@ impl ContainerSetup {
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
+            let trust_bundles = TrustBundles::fetch(self.client(), payload::trust_bundle_projections(pod)).await;
             let sources = self.fetcher().fetch_for_volumes(namespace, &payload::references(pod)).await;
-            sources.map_err(fetch_failed)
+            sources.map(|sources| (sources, trust_bundles)).map_err(fetch_failed)
         };
         let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
-        let sources = tokio::time::timeout(API_MAX, fetched).await.map_err(no_response)??;
+        let requester = Requester { client: self.client(), node_name: &self.options().node_name, pod };
+        let certified = state.certificates.ensure(&requester, payload::certificate_projections(pod), Timestamp::now());
+        let (fetched, failed) = tokio::join!(tokio::time::timeout(API_MAX, fetched), certified);
+        let (sources, trust_bundles) = fetched.map_err(no_response)??;
+        errors.extend(failed.into_iter().map(|(volume, error)| of_volume(&volume, error)));
         let addresses = self.addresses(pod, pod_ips);
         let inputs = payload::Inputs {
             pod,
             sources: &sources,
             tokens: &state.tokens.values(),
-            token_owner: payload::common_user(pod),
+            certificates: &state.certificates,
+            trust_bundles: &trust_bundles,
+            common_user: payload::common_user(pod),
             maps: &fields::maps(pod),
             addresses: &addresses,
             capacity: &self.options().allocatable(),
@@ -198,7 +209,7 @@ impl ContainerSetup {
             }
         }
         // A driver or an `fsGroup` can take minutes, during which other pods need the slot for long ConfigMaps.
-        drop((sources, slot));
+        drop((sources, trust_bundles, slot));
         errors.extend(mount_claims(&self.settings().root, pod, bound).await);
         errors.extend(self.ensure_remote(pod, remote, state).await.err());
         if let Some(first) = errors.into_iter().next() {

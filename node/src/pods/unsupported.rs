@@ -160,8 +160,8 @@ mod tests {
                 "volume \"v\": items.user",
             ),
             (
-                json!({"volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}]}),
-                "volume \"v\": projected clusterTrustBundle",
+                json!({"volumes": [{"name": "v", "projected": {"sources": [{"clusterTrustBundle": {"user": 5}}]}}]}),
+                "volume \"v\": clusterTrustBundle.user",
             ),
             (container(json!({"lifecycle": {"stopSignal": "SIGUSR1"}})), "container \"c\": lifecycle.stopSignal"),
             (

@@ -87,12 +87,16 @@ fn check(pod: &Pod, spec: &PodSpec) -> Result<(), String> {
     if containers(pod).any(has_references)
         || !payload::references(pod).is_empty()
         || !payload::token_projections(pod).is_empty()
+        || !payload::certificate_projections(pod).is_empty()
+        || !payload::trust_bundle_projections(pod).is_empty()
         || claims_of_pod(pod).next().is_some()
         || spec.resource_claims.iter().flatten().next().is_some()
         || spec.service_account_name.is_some()
         || spec.image_pull_secrets.iter().flatten().next().is_some()
     {
-        return Err("static pods may not refer to ConfigMaps, Secrets, claims or service accounts".to_owned());
+        return Err(
+            "static pods may not refer to ConfigMaps, Secrets, certificates, claims or service accounts".to_owned()
+        );
     }
     Ok(())
 }
@@ -120,6 +124,18 @@ mod tests {
     fn paths_as_names_and_references_to_objects_are_rejected() {
         assert_eq!(with("name: ../c", "n").unwrap_err(), "\"../c\" is not a valid name");
         assert!(with("name: c, envFrom: [{secretRef: {name: s}}]", "n").unwrap_err().contains("may not refer"));
+    }
+
+    #[test]
+    fn a_static_pod_with_a_certificate_or_trust_bundle_is_rejected() {
+        for source in
+            ["podCertificate: {signerName: a.io/b, keyType: ED25519}", "clusterTrustBundle: {name: a, path: a}"]
+        {
+            let spec =
+                format!("{{containers: [{{name: c}}], volumes: [{{name: v, projected: {{sources: [{source}]}}}}]}}");
+            let error = parse(format!("kind: Pod\nmetadata: {{name: p}}\nspec: {spec}").as_bytes(), "n").unwrap_err();
+            assert!(error.contains("may not refer"), "{error}");
+        }
     }
 
     #[test]

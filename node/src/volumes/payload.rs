@@ -1,18 +1,23 @@
-//! Computes the files of ConfigMap, secret, downwardAPI and projected volumes. Pure: objects and tokens are fetched
-//! before.
+//! Computes the files of ConfigMap, secret, downwardAPI and projected volumes. Pure: objects, tokens and certificates
+//! are fetched before.
 
+use super::certificates::{Certificates, Credential, SourceId};
 use super::tokens;
+use super::trust_bundles::TrustBundles;
 use crate::container_setup::fields::{self, Addresses};
 use crate::container_setup::sources::{Kind, Sources};
 use crate::options::Capacity;
-use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume};
+use k8s_openapi::api::core::v1::{
+    ClusterTrustBundleProjection, DownwardAPIVolumeFile, KeyToPath, Pod, PodCertificateProjection,
+    ServiceAccountTokenProjection, Volume, VolumeProjection,
+};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Mode of files for which none is specified. The API server writes the same default.
 const DEFAULT_MODE: i32 = 0o644;
-/// Mode of a token that only its user or group may read.
-const TOKEN_MODE: u32 = 0o600;
+/// Mode of tokens, certificates and trust bundles that only their user or group may read.
+const PRIVATE_MODE: u32 = 0o600;
 
 /// Maximum size of the generated files of one pod. Without a limit, a pod that contains a large value many times could fill
 /// the memory.
@@ -38,8 +43,10 @@ pub struct Inputs<'a> {
     pub pod: &'a Pod,
     pub sources: &'a Sources,
     pub tokens: &'a BTreeMap<tokens::Key, String>,
+    pub certificates: &'a Certificates,
+    pub trust_bundles: &'a TrustBundles,
     /// The result of [`common_user`].
-    pub token_owner: Option<u32>,
+    pub common_user: Option<u32>,
     /// The result of [`fields::maps`].
     pub maps: &'a BTreeMap<&'static str, String>,
     pub addresses: &'a Addresses,
@@ -62,13 +69,29 @@ pub fn references(pod: &Pod) -> BTreeSet<(Kind, String)> {
 
 /// Returns the service account tokens in the pod's volumes, each with the name of its volume.
 pub fn token_projections(pod: &Pod) -> Vec<(String, ServiceAccountTokenProjection)> {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes
-        .flat_map(|volume| {
-            let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
-            sources.filter_map(|source| Some((volume.name.clone(), source.service_account_token.clone()?)))
-        })
+    projections(pod)
+        .filter_map(|(volume, _, source)| Some((volume.to_owned(), source.service_account_token.clone()?)))
         .collect()
+}
+
+pub fn certificate_projections(pod: &Pod) -> Vec<(SourceId, &PodCertificateProjection)> {
+    let all = projections(pod);
+    all.filter_map(|(volume, index, source)| {
+        source.pod_certificate.as_ref().map(|one| ((volume.to_owned(), index), one))
+    })
+    .collect()
+}
+
+pub fn trust_bundle_projections(pod: &Pod) -> Vec<&ClusterTrustBundleProjection> {
+    projections(pod).filter_map(|(_, _, source)| source.cluster_trust_bundle.as_ref()).collect()
+}
+
+/// The sources of all projected volumes, each with the name of its volume and its index there.
+fn projections(pod: &Pod) -> impl Iterator<Item = (&str, usize, &VolumeProjection)> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).flat_map(|volume| {
+        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        sources.enumerate().map(|(index, source)| (volume.name.as_str(), index, source))
+    })
 }
 
 /// The files of a volume while they are collected.
@@ -140,7 +163,10 @@ fn too_long() -> String {
 fn projected(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Result<(), String> {
     let Some(projected) = &volume.projected else { return Ok(()) };
     let default = mode(projected.default_mode);
-    for source in projected.sources.iter().flatten() {
+    let has_group = inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group).is_some();
+    let owner = inputs.common_user;
+    let private = if owner.is_some() || has_group { PRIVATE_MODE } else { default };
+    for (index, source) in projected.sources.iter().flatten().enumerate() {
         if let Some(one) = &source.config_map {
             let optional = one.optional.unwrap_or(false);
             keys(files, inputs.sources, Kind::ConfigMap, &one.name, one.items.as_deref(), optional, default)?;
@@ -155,11 +181,21 @@ fn projected(files: &mut Files<'_>, inputs: &Inputs<'_>, volume: &Volume) -> Res
         if let Some(one) = &source.service_account_token {
             let token = inputs.tokens.get(&tokens::key(one));
             let token = token.ok_or_else(|| "failed to fetch token: none was given".to_owned())?;
-            let owner = inputs.token_owner;
-            let has_group =
-                inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.fs_group).is_some();
-            let mode = if owner.is_some() || has_group { TOKEN_MODE } else { default };
-            files.add(&one.path, token.as_bytes(), mode, owner)?;
+            files.add(&one.path, token.as_bytes(), private, owner)?;
+        }
+        if let Some(one) = &source.cluster_trust_bundle {
+            files.add(&one.path, inputs.trust_bundles.get(one)?.as_bytes(), private, owner)?;
+        }
+        if let Some(one) = &source.pod_certificate {
+            let Credential { key, chain, .. } = inputs.certificates.get(&(volume.name.clone(), index))?;
+            let bundle = format!("{key}{chain}");
+            for (path, text) in
+                [(&one.credential_bundle_path, &bundle), (&one.key_path, key), (&one.certificate_chain_path, chain)]
+            {
+                if let Some(path) = path.as_ref().filter(|path| !path.is_empty()) {
+                    files.add(path, text.as_bytes(), private, owner)?;
+                }
+            }
         }
     }
     Ok(())
@@ -259,7 +295,9 @@ mod tests {
             pod: &pod,
             sources: &sources,
             tokens: &tokens,
-            token_owner: common_user(&pod),
+            certificates: &Certificates::default(),
+            trust_bundles: &TrustBundles::default(),
+            common_user: common_user(&pod),
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &capacity,
@@ -347,7 +385,9 @@ mod tests {
             pod: &pod,
             sources: &Sources::default(),
             tokens: &BTreeMap::new(),
-            token_owner: None,
+            certificates: &Certificates::default(),
+            trust_bundles: &TrustBundles::default(),
+            common_user: None,
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 },
@@ -367,7 +407,9 @@ mod tests {
             pod: &pod,
             sources: &Sources::default(),
             tokens: &[((None, None), String::new())].into(),
-            token_owner: common_user(&pod),
+            certificates: &Certificates::default(),
+            trust_bundles: &TrustBundles::default(),
+            common_user: common_user(&pod),
             maps: &fields::maps(&pod),
             addresses: &Addresses::default(),
             capacity: &Capacity { milli_cpu: 1, memory_bytes: 1, ephemeral_storage_bytes: 1, pods: 1 },

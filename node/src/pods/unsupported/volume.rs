@@ -3,10 +3,10 @@
 use super::Rejection;
 use crate::memory::huge_pages;
 use k8s_openapi::api::core::v1::{
-    ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeFile, DownwardAPIVolumeSource,
-    EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, ImageVolumeSource, KeyToPath,
-    PersistentVolumeClaimVolumeSource, ProjectedVolumeSource, SecretProjection, SecretVolumeSource,
-    ServiceAccountTokenProjection, Volume, VolumeProjection,
+    ClusterTrustBundleProjection, ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection,
+    DownwardAPIVolumeFile, DownwardAPIVolumeSource, EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource,
+    ImageVolumeSource, KeyToPath, PersistentVolumeClaimVolumeSource, PodCertificateProjection, ProjectedVolumeSource,
+    SecretProjection, SecretVolumeSource, ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
 const KINDS: &str = "only emptyDir, hostPath, configMap, secret, projected, downwardAPI, image, nfs, csi, persistentVolumeClaim and ephemeral";
@@ -107,11 +107,29 @@ fn of_projection(source: &VolumeProjection) -> Option<String> {
         secret,
         service_account_token,
     } = source;
-    if cluster_trust_bundle.is_some() {
-        return Some("projected clusterTrustBundle".to_owned());
+    if let Some(ClusterTrustBundleProjection {
+        label_selector: _,
+        name: _,
+        optional: _,
+        path: _,
+        signer_name: _,
+        user,
+    }) = cluster_trust_bundle
+    {
+        return user.map(|_| "clusterTrustBundle.user".to_owned());
     }
-    if pod_certificate.is_some() {
-        return Some("projected podCertificate".to_owned());
+    if let Some(PodCertificateProjection {
+        certificate_chain_path: _,
+        credential_bundle_path: _,
+        key_path: _,
+        key_type: _,
+        max_expiration_seconds: _,
+        signer_name: _,
+        user,
+        user_annotations: _,
+    }) = pod_certificate
+    {
+        return user.map(|_| "podCertificate.user".to_owned());
     }
     if let Some(ConfigMapProjection { items, name: _, optional: _ }) = config_map {
         return of_keys(items);

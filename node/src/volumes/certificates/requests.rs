@@ -1,0 +1,102 @@
+//! Creates the PodCertificateRequests of a pod, and reads the decisions of their signers.
+
+use super::keys::Key;
+use crate::api_request::request;
+use crate::pods::observed::uid;
+use api_machinery::certificates::pem;
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::certificates::v1::{
+    PodCertificateRequest, PodCertificateRequestSpec, PodCertificateRequestStatus,
+};
+use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
+use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::{Api, Client, Resource, ResourceExt};
+
+/// A node that requests certificates for one of its pods.
+pub(crate) struct Requester<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) node_name: &'a str,
+    pub(crate) pod: &'a Pod,
+}
+
+pub(super) enum Decision {
+    Pending,
+    /// The request no longer exists.
+    Deleted,
+    /// The condition `Denied` or `Failed`, with the kubelet's message.
+    Rejected(String),
+    Issued {
+        chain: String,
+        renew_at: Timestamp,
+    },
+}
+
+impl Requester<'_> {
+    pub(super) fn namespace(&self) -> &str {
+        self.pod.metadata.namespace.as_deref().unwrap_or_default()
+    }
+
+    /// Creates a request, and returns its name.
+    pub(super) async fn create(&self, projection: &PodCertificateProjection, key: &Key) -> Result<String, String> {
+        let account_name = self.pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
+        let account_name = account_name.unwrap_or("default");
+        let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), self.namespace());
+        let account = request("get the service account", accounts.get_metadata(account_name)).await?;
+        let node = request("get the node", Api::<Node>::all(self.client.clone()).get_metadata(self.node_name)).await?;
+        let wanted = PodCertificateRequest {
+            metadata: ObjectMeta {
+                generate_name: Some("req-".to_owned()),
+                owner_references: Some(self.pod.owner_ref(&()).into_iter().collect()),
+                ..ObjectMeta::default()
+            },
+            spec: PodCertificateRequestSpec {
+                signer_name: projection.signer_name.clone(),
+                max_expiration_seconds: projection.max_expiration_seconds,
+                unverified_user_annotations: projection.user_annotations.clone(),
+                stub_pkc_s10_request: ByteString(key.request.clone()),
+                pod_name: self.pod.name_any(),
+                pod_uid: uid(self.pod).to_owned(),
+                service_account_name: account_name.to_owned(),
+                service_account_uid: account.uid().unwrap_or_default(),
+                node_name: self.node_name.to_owned(),
+                node_uid: node.uid().unwrap_or_default(),
+            },
+            status: None,
+        };
+        let created =
+            request("create a PodCertificateRequest", self.api().create(&PostParams::default(), &wanted)).await?;
+        Ok(created.name_any())
+    }
+
+    pub(super) async fn decision(&self, name: &str) -> Result<Decision, String> {
+        // A list, because a node gets 403 instead of 404 for a request that no longer exists.
+        let params = ListParams::default().fields(&format!("spec.nodeName={},metadata.name={name}", self.node_name));
+        let found = request("read the PodCertificateRequest", self.api().list(&params)).await?.items.pop();
+        Ok(found.map_or(Decision::Deleted, |found| decision(found.status.unwrap_or_default())))
+    }
+
+    fn api(&self) -> Api<PodCertificateRequest> {
+        Api::namespaced(self.client.clone(), self.namespace())
+    }
+}
+
+fn decision(status: PodCertificateRequestStatus) -> Decision {
+    for condition in status.conditions.iter().flatten() {
+        match (condition.type_.as_str(), &status.certificate_chain, &status.begin_refresh_at) {
+            ("Issued", Some(chain), Some(renew_at)) => {
+                // Text between the certificates is dropped, because some programs cannot read it.
+                let chain = pem::blocks(chain.as_bytes()).map(|block| pem::encode_certificate(&block.der)).collect();
+                return Decision::Issued { chain, renew_at: renew_at.0 };
+            }
+            (outcome @ ("Denied" | "Failed"), ..) => {
+                let (outcome, reason, message) = (outcome.to_lowercase(), &condition.reason, &condition.message);
+                return Decision::Rejected(format!(
+                    "PodCertificateRequest was permanently {outcome}: reason={reason:?} message={message:?}"
+                ));
+            }
+            _ => {}
+        }
+    }
+    Decision::Pending
+}
