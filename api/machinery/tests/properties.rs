@@ -50,6 +50,20 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
+/// The value after a conversion to YAML and back, also in kube-apiserver.
+fn with_whole_floats_as_integers(value: Value) -> Value {
+    match value {
+        Value::Array(items) => items.into_iter().map(with_whole_floats_as_integers).collect(),
+        Value::Object(fields) => {
+            fields.into_iter().map(|(name, field)| (name, with_whole_floats_as_integers(field))).collect()
+        }
+        _ => match value.as_f64() {
+            Some(float) if value.is_f64() && float.fract() == 0.0 => Value::from(float as i64),
+            _ => value,
+        },
+    }
+}
+
 fn deployment() -> GroupVersionKind {
     GroupVersionKind::new("apps", "v1", "Deployment")
 }
@@ -62,7 +76,7 @@ proptest! {
         prop_assert_eq!(&codec::decode_json(&codec::encode(&value)).unwrap(), &value);
         let yaml = codec::encode_as(Format::Yaml, &value);
         let read = codec::decode(Format::Yaml, &yaml).map(|decoded| decoded.value);
-        prop_assert_eq!(read, Ok(value), "{}", String::from_utf8_lossy(&yaml));
+        prop_assert_eq!(read, Ok(with_whole_floats_as_integers(value)), "{}", String::from_utf8_lossy(&yaml));
     }
 
     #[test]
