@@ -108,8 +108,8 @@ async fn the_saved_ca_is_that_of_the_verified_response() {
 
 #[test]
 fn the_yaml_of_an_unverified_server_has_the_limits_of_a_request() {
-    // The parser would copy the list once for each merge key around it.
-    let text = format!("{}{{a: [{}0]}}{}", "{<<: ".repeat(10), "0, ".repeat(30_000), "}".repeat(10));
+    // The aliases repeat 5 MB.
+    let text = format!("[&a {}, {}]", "x".repeat(100_000), "*a, ".repeat(50));
     let cluster_info = ConfigMap { data: Some([("kubeconfig".to_owned(), text)].into()), ..ConfigMap::default() };
     let error = pinned(&cluster_info, &[]).unwrap_err();
     assert_eq!(error.downcast_ref::<DecodeError>(), Some(&DecodeError::TooLarge), "{error:#}");
