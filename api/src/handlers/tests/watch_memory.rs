@@ -36,7 +36,11 @@ async fn a_replaced_object_counts_as_memory_while_its_event_waits() {
         let mut events = Events::open(&server, &format!("{MAPS}?watch=1"), accept).await;
         let kept = events.body.kept().and_then(|kept| kept.upgrade()).expect("a counter");
         events.next().await.expect("the small object");
-        assert!(kept.kept_bytes() < 100, "the cache has the same version, so only references count");
+        assert_eq!(
+            kept.kept_bytes(),
+            2 * size_of::<usize>(),
+            "{accept}: only the references to a cached version count"
+        );
         server.delete(&format!("{MAPS}/b")).await.expect(200);
         // Waits until the cache has the deletion.
         server.get(MAPS).await.expect(200);
