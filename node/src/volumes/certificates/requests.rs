@@ -10,8 +10,9 @@ use k8s_openapi::api::certificates::v1::{
     PodCertificateRequest, PodCertificateRequestSpec, PodCertificateRequestStatus,
 };
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
-use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::api::{GetParams, ListParams, ObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
+use serde::Deserialize;
 
 /// A node that requests certificates for one of its pods.
 pub(crate) struct Requester<'a> {
@@ -41,9 +42,9 @@ impl Requester<'_> {
     pub(super) async fn create(&self, projection: &PodCertificateProjection, key: &Key) -> Result<String, String> {
         let account_name = self.pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
         let account_name = account_name.unwrap_or("default");
-        let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), self.namespace());
-        let account = request("get the service account", accounts.get_metadata(account_name)).await?;
-        let node = request("get the node", Api::<Node>::all(self.client.clone()).get_metadata(self.node_name)).await?;
+        let accounts = ServiceAccount::url_path(&(), Some(self.namespace()));
+        let account_uid = request("get the service account", self.read_uid(accounts, account_name)).await?;
+        let node_uid = request("get the node", self.read_uid(Node::url_path(&(), None), self.node_name)).await?;
         let wanted = PodCertificateRequest {
             metadata: ObjectMeta {
                 generate_name: Some("req-".to_owned()),
@@ -58,9 +59,9 @@ impl Requester<'_> {
                 pod_name: self.pod.name_any(),
                 pod_uid: uid(self.pod).to_owned(),
                 service_account_name: account_name.to_owned(),
-                service_account_uid: account.uid().unwrap_or_default(),
+                service_account_uid: account_uid,
                 node_name: self.node_name.to_owned(),
-                node_uid: node.uid().unwrap_or_default(),
+                node_uid,
             },
             status: None,
         };
@@ -74,6 +75,20 @@ impl Requester<'_> {
         let params = ListParams::default().fields(&format!("spec.nodeName={},metadata.name={name}", self.node_name));
         let found = request("read the PodCertificateRequest", self.api().list(&params)).await?.items.pop();
         Ok(found.map_or(Decision::Deleted, |found| decision(found.status.unwrap_or_default())))
+    }
+
+    /// Reads the UID of an object. The rest of its metadata is skipped: `managedFields` can take 30 MB when decoded.
+    async fn read_uid(&self, collection: String, name: &str) -> kube::Result<String> {
+        #[derive(Deserialize)]
+        struct Object {
+            metadata: Metadata,
+        }
+        #[derive(Deserialize)]
+        struct Metadata {
+            uid: String,
+        }
+        let get = kube::core::Request::new(collection).get_metadata(name, &GetParams::default());
+        Ok(self.client.request::<Object>(get.map_err(kube::Error::BuildRequest)?).await?.metadata.uid)
     }
 
     fn api(&self) -> Api<PodCertificateRequest> {

@@ -54,7 +54,8 @@ impl Syncs {
 fn api(status: Option<Value>) -> FakeApi {
     let resource = if status.is_some() { "podcertificaterequests" } else { "others" };
     FakeApi::new([
-        ("serviceaccounts", json!({"metadata": {"name": "bot", "uid": "a1"}})),
+        // A tenant controls the size of `managedFields`, so they must not be decoded.
+        ("serviceaccounts", json!({"metadata": {"name": "bot", "uid": "a1", "managedFields": "cannot be decoded"}})),
         ("nodes", json!({"metadata": {"name": "n1", "uid": "n2"}})),
         (resource, json!({"metadata": {"name": "req"}, "status": status})),
     ])
