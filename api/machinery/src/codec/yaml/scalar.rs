@@ -68,7 +68,7 @@ impl<'a> Scalar<'a> {
             Self::Float(float) if !float.is_finite() => return Err(invalid(format!("unsupported value: {float}"))),
             Self::Float(float) if float.fract() != 0.0 || float.abs() > i64::MAX as f64 => float.into(),
             Self::Float(float) => float.to_string().parse::<i64>().map_or_else(|_| float.into(), Value::from),
-            Self::Text(text) => text.into(),
+            Self::Text(text) => compact(text).into(),
             Self::Merge => "<<".into(),
         })
     }
@@ -80,7 +80,7 @@ impl<'a> Scalar<'a> {
             Self::Bool(flag) => flag.to_string(),
             Self::Integer(number) => number.to_string(),
             Self::Float(float) => float_name(float as f32),
-            Self::Text(text) => text.into_owned(),
+            Self::Text(text) => compact(text),
             Self::Merge => "<<".into(),
         })
     }
@@ -94,6 +94,13 @@ impl<'a> Scalar<'a> {
             Self::Text(_) | Self::Merge => "str",
         }
     }
+}
+
+/// Removes the spare capacity of a text, because limits count only its length. The parser reserves 262 bytes for 5 on two lines.
+fn compact(text: Cow<'_, str>) -> String {
+    let mut text = text.into_owned();
+    text.shrink_to_fit();
+    text
 }
 
 /// Parses a number. After a leading point, `_` is allowed only between digits. In other numbers it is ignored everywhere.

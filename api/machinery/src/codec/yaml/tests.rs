@@ -112,6 +112,13 @@ fn values_anchors_and_repetitions_are_limited() {
 }
 
 #[test]
+fn a_text_of_several_lines_keeps_no_spare_capacity() {
+    let Value::Object(map) = value("? a\n  b c\n: d\n  e f\n") else { panic!("it is a map") };
+    let Some((name, Value::String(text))) = map.into_iter().next() else { panic!("it has a text") };
+    assert_eq!((&*name, name.capacity(), &*text, text.capacity()), ("a b c", 5, "d e f", 5));
+}
+
+#[test]
 fn only_the_first_yaml_document_is_read() {
     let cases = [
         ("a: 1\n---\nb: [\n", json!({"a": 1})),
