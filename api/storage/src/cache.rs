@@ -288,7 +288,9 @@ impl Cache {
     pub(crate) fn unsubscribe(&self, subscription: &Subscription) {
         let mut inner = self.inner.lock();
         if inner.epoch == subscription.epoch {
-            inner.window.unsubscribe(&subscription.cursor);
+            let wakers = inner.window.unsubscribe(&subscription.cursor);
+            drop(inner);
+            wakers.into_iter().for_each(Waker::wake);
         }
     }
 

@@ -62,6 +62,13 @@ pub(crate) struct Armed {
 /// First position of a log. It is not 0 because older changes can be added in front later.
 const FIRST_POSITION: u64 = 1 << 40;
 
+/// A topic releases memory when it has more than this many slots for each of its watchers or changes, and one more.
+const SLOTS_PER_ITEM_MAX: usize = 4;
+
+fn is_sparse(slots: usize, items: usize) -> bool {
+    slots > SLOTS_PER_ITEM_MAX * (items + 1)
+}
+
 impl Topic {
     fn new(key: TopicKey, complete_from: i64) -> Self {
         Self {
@@ -79,6 +86,12 @@ impl Topic {
     /// Position after the last change.
     pub(crate) fn end(&self) -> u64 {
         self.base + self.log.len() as u64
+    }
+
+    /// Number of allocated slots for changes and watchers.
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.log.capacity() + self.waiting.capacity() + self.free.capacity()
     }
 
     /// Registers a waker for the next change; at most one per watcher and round.
@@ -118,6 +131,24 @@ impl Topic {
             self.free.push(armed.at);
         }
     }
+
+    /// Releases the slots of wakers if most of them are unused. Returns the wakers, whose watchers must register again.
+    fn release_slots(&mut self) -> Vec<Waker> {
+        if !is_sparse(self.waiting.capacity(), self.subscribers as usize) {
+            return Vec::new();
+        }
+        self.free = Vec::new();
+        self.round += 1;
+        std::mem::take(&mut self.waiting)
+    }
+
+    fn pop_oldest(&mut self) {
+        self.log.pop_front();
+        self.base += 1;
+        if is_sparse(self.log.capacity(), self.log.len()) {
+            self.log.shrink_to(2 * self.log.len());
+        }
+    }
 }
 
 /// All logs that have watchers.
@@ -153,8 +184,7 @@ impl Topics {
     pub(crate) fn drop_oldest(&mut self, change: &Arc<ObjectChange>) {
         self.for_each_concerned(change, |topic| {
             if topic.log.front().is_some_and(|front| Arc::ptr_eq(front, change)) {
-                topic.log.pop_front();
-                topic.base += 1;
+                topic.pop_oldest();
             }
         });
     }
@@ -169,13 +199,14 @@ impl Topics {
         at
     }
 
-    /// Unsubscribes from a log, and removes it if this was the last subscriber.
-    pub(crate) fn leave(&mut self, at: u32, armed: Armed) {
+    /// Unsubscribes from a log, and removes it if this was the last subscriber. The caller must wake the returned wakers.
+    #[must_use]
+    pub(crate) fn leave(&mut self, at: u32, armed: Armed) -> Vec<Waker> {
         let topic = self.topic(at);
         topic.disarm(armed);
         topic.subscribers -= 1;
         if topic.subscribers > 0 {
-            return;
+            return topic.release_slots();
         }
         if let Some(topic) = self.slots[at as usize].take() {
             self.free.push(at);
@@ -186,6 +217,7 @@ impl Topics {
                 TopicKey::Name(key) => drop(self.names.remove(key)),
             }
         }
+        Vec::new()
     }
 
     pub(crate) fn topic(&mut self, at: u32) -> &mut Topic {

@@ -159,8 +159,10 @@ impl Window {
         Some(Cursor { topic: at, next: topic.base + skip, armed: Armed::default() })
     }
 
-    pub(crate) fn unsubscribe(&mut self, cursor: &Cursor) {
-        self.topics.leave(cursor.topic, cursor.armed);
+    /// Returns wakers of other watchers, which the caller must wake.
+    #[must_use]
+    pub(crate) fn unsubscribe(&mut self, cursor: &Cursor) -> Vec<Waker> {
+        self.topics.leave(cursor.topic, cursor.armed)
     }
 
     pub(crate) fn has_changes(&mut self, cursor: &Cursor) -> bool {

@@ -52,6 +52,10 @@ impl Rig {
         revision
     }
 
+    fn unsubscribe(&mut self, cursor: &Cursor) {
+        self.window.unsubscribe(cursor).into_iter().for_each(Waker::wake);
+    }
+
     /// Revisions of the changes that the cursor gets now; `None` if it has left the window.
     fn take(&mut self, cursor: &mut Cursor, waker: &Waker) -> Option<Vec<i64>> {
         let mut revisions = Vec::new();
@@ -114,11 +118,50 @@ async fn a_watcher_that_is_polled_often_registers_once() {
     assert_eq!(rig.take(&mut cursor, &waker), Some(vec![11]));
     let mut second = rig.window.subscribe(&TopicKey::All, 11).unwrap();
     assert_eq!(rig.take(&mut second, &waker), Some(vec![]));
-    rig.window.unsubscribe(&cursor);
+    rig.unsubscribe(&cursor);
     rig.push("a", "");
     assert_eq!(wakes.count(), 2);
-    rig.window.unsubscribe(&second);
+    rig.unsubscribe(&second);
     assert_eq!(rig.window.watchers(), 0);
+}
+
+#[tokio::test]
+async fn a_topic_releases_the_slots_of_watchers_that_have_left() {
+    let mut rig = Rig::new();
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    let mut cursors: Vec<Cursor> = (0..10_000).map(|_| rig.window.subscribe(&TopicKey::All, 10).unwrap()).collect();
+    let mut last = cursors.pop().unwrap();
+    for cursor in &mut cursors {
+        rig.take(cursor, Waker::noop());
+    }
+    rig.take(&mut last, &waker);
+    for cursor in &cursors {
+        let before = wakes.count();
+        rig.unsubscribe(cursor);
+        if wakes.count() > before {
+            rig.take(&mut last, &waker);
+        }
+    }
+    assert!(rig.window.topics.topic(last.topic).capacity() < 100);
+    let before = wakes.count();
+    assert!(before < 20, "the remaining watcher is rarely woken");
+    rig.push("a", "");
+    assert_eq!(wakes.count(), before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_releases_the_slots_of_changes_that_have_left_the_window() {
+    let mut rig = Rig::new();
+    let cursor = rig.window.subscribe(&node("n1"), 10).unwrap();
+    for _ in 0..1_000 {
+        rig.push("a", "n1");
+    }
+    for revision in 2_000..2_020 {
+        rig.push_at("b", "n2", revision, 1 << 20);
+    }
+    let topic = rig.window.topics.topic(cursor.topic);
+    assert!(topic.log.is_empty() && topic.capacity() < 100, "{}", topic.capacity());
 }
 
 #[tokio::test]
@@ -263,7 +306,7 @@ async fn the_window_grows_with_the_number_of_watched_nodes() {
     }
     assert!(rig.window.bytes > WINDOW_BYTES_MAX);
     assert_eq!(rig.take(&mut cursors[0], Waker::noop()), Some(vec![first]));
-    cursors.iter().for_each(|cursor| rig.window.unsubscribe(cursor));
+    cursors.iter().for_each(|cursor| rig.unsubscribe(cursor));
     rig.window.trim(Instant::now(), false);
     assert!(rig.window.bytes <= WINDOW_BYTES_MAX);
 }
