@@ -55,8 +55,9 @@ impl Predicate {
         self.labels.is_none() && self.fields.is_none() && self.namespace.is_none() && self.derived.is_none()
     }
 
-    pub(crate) fn has_labels(&self) -> bool {
-        self.labels.is_some()
+    /// Additional cost of the first match of an object with many labels, which builds their index. Each label counts as a condition.
+    pub(crate) fn indexing_cost(&self, object: &Stored) -> usize {
+        if self.labels.is_some() { object.unindexed_labels() } else { 0 }
     }
 
     /// Number of conditions, which is the cost of matching an object.

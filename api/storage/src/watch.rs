@@ -304,12 +304,12 @@ impl Watch {
             return Poll::Ready(true);
         };
         let mut taken = ChangeBatch::new();
-        let conditions = self.source.scope.predicate.conditions();
+        let predicate = &self.source.scope.predicate;
         let (ahead, revision) = cache.take(subscription, self.source.step_changes_max(), &mut taken, context.waker());
-        self.turn_conditions += conditions * taken.len();
+        self.turn_conditions += taken.iter().map(|change| change.match_cost(predicate)).sum::<usize>();
         // If the watch began at a revision that the cache had not reached, skip the changes up to it.
         let new = taken.iter().filter(|change| change.revision() > self.revision);
-        let matched = new.filter_map(|change| change.item_for(&self.source.scope.predicate));
+        let matched = new.filter_map(|change| change.item_for(predicate));
         match ahead {
             TakeOutcome::Changes => {
                 items.extend(std::mem::take(&mut self.withheld));

@@ -58,6 +58,12 @@ impl ObjectChange {
         self.object().envelope().len() * 2 + previous
     }
 
+    /// The work of [`Self::item_for`], as a number of conditions.
+    pub(crate) fn match_cost(&self, predicate: &Predicate) -> usize {
+        let states = std::iter::once(self.object()).chain(self.previous());
+        predicate.conditions() + states.map(|state| predicate.indexing_cost(state)).sum::<usize>()
+    }
+
     /// The event for a watcher with this predicate. An object that begins to match is ADDED; one that no longer matches is
     /// DELETED, with its last matching state.
     pub(crate) fn item_for(&self, predicate: &Predicate) -> Option<Arc<WatchItem>> {

@@ -151,9 +151,7 @@ impl ResourceStore {
         let mut objects = snapshot.objects.range::<_, [u8]>(bounds(&query.rest)).map(|(_, object)| object);
         let (mut matches, mut visits) = (Vec::new(), 0);
         while let Some(object) = objects.next() {
-            if query.scope.predicate.has_labels() {
-                visits += object.unindexed_labels();
-            }
+            visits += query.scope.predicate.indexing_cost(object);
             count_visit(&query.scope.predicate, &mut visits).await;
             if !everything && !query.scope.predicate.matches(object) {
                 continue;

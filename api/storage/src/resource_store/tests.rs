@@ -126,8 +126,11 @@ async fn the_average_size_follows_the_cached_objects() {
 
 /// Four nodes with 500 kB in this field of their metadata.
 async fn large_nodes(field: &str) -> ResourceStore {
-    let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
-    let nodes = storage.resource(Resource::new("", "v1", "nodes", "Node", false).uncached());
+    large_objects(Resource::new("", "v1", "nodes", "Node", false).uncached(), field).await
+}
+
+async fn large_objects(nodes: Resource, field: &str) -> ResourceStore {
+    let nodes = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test")).resource(nodes);
     let entries: serde_json::Map<_, _> = (0..8_000).map(|number| (format!("{number:060}"), json!(""))).collect();
     for name in ["a", "b", "c", "d"] {
         let value = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, field: entries}});
@@ -180,6 +183,24 @@ async fn a_list_from_the_cache_yields_while_it_indexes_labels() {
         if is_first {
             list.await.expect("a list");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_watch_of_the_cache_waits_for_a_turn_after_it_has_indexed_labels() {
+    for has_initial_events in [true, false] {
+        let nodes = large_objects(Resource::new("", "v1", "nodes", "Node", false), "labels").await;
+        let predicate = Predicate::labels(LabelSelector::parse("absent").expect("valid"));
+        let revision = nodes.list(ListOptions::default()).await.expect("the cache has the objects").resource_version;
+        let start = if has_initial_events { WatchStart::Any } else { WatchStart::From(revision) };
+        let mut watch = nodes.watch(WatchOptions { predicate, start, ..Default::default() }).await.expect("a watch");
+        if !has_initial_events {
+            nodes.delete(None, "a", &crate::options::Preconditions::default()).await.expect("deleted");
+            nodes.catch_up().await.expect("the cache has the change");
+        }
+        assert!(futures::poll!(tokio::task::unconstrained(watch.next())).is_pending());
+        assert!(watch.waits_for_turn(), "{has_initial_events}");
+        assert!(nodes.cached_object(None, "b").expect("cached").unindexed_labels() > 0);
     }
 }
 

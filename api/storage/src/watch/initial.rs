@@ -118,7 +118,7 @@ impl Initial {
                 let cost = 1 + scope.predicate.conditions();
                 let mut visited = 0;
                 let last = objects.range::<_, [u8]>(bounds(&range)).find(|(_, object)| {
-                    visited += cost;
+                    visited += cost + scope.predicate.indexing_cost(object);
                     (scope.predicate.matches(object) && add(object)) || visited >= BATCH_VISITS_MAX
                 });
                 let last = last.map(|(key, _)| key);
