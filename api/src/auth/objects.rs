@@ -102,7 +102,7 @@ impl LiveObjects {
         name: &str,
         uid: &str,
         extract: Option<EncodingKey>,
-    ) -> Result<Option<(Presence, Arc<Stored>)>, String> {
+    ) -> Result<Option<(Presence, Found)>, String> {
         let (store, namespace) = match what {
             Bound::ServiceAccount => (&self.accounts, Some(namespace)),
             Bound::Pod => (&self.pods, Some(namespace)),
@@ -121,11 +121,12 @@ impl LiveObjects {
         let in_cache = || std::future::ready(Ok(with_uid(store.cached_object(namespace, name))));
         let in_store = || read(&self.reads, store, namespace, name).map_ok(with_uid);
         let owner = namespace.unwrap_or_default();
-        let object = match find_in_turn(&self.cache_turns, owner, key, in_cache).await? {
+        let found = match find_in_turn(&self.cache_turns, owner, key, in_cache).await? {
             None => find_in_turn(&self.store_turns, owner, key, in_store).await?,
             cached => cached,
         };
-        let found = object.map(|object| (presence(&object), object)).filter(|(state, _)| *state != Presence::Missing);
+        let found =
+            found.map(|found| (presence(&found.object), found)).filter(|(state, _)| *state != Presence::Missing);
         if found.is_none() {
             remember(&self.gone, uid.into());
         }
@@ -147,6 +148,13 @@ impl LiveObjects {
     }
 }
 
+/// An object, with the turn that is needed to decode it. Without the turn, further requests would block their threads until the
+/// [`Extract`] exists.
+struct Found {
+    object: Arc<Stored>,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
 /// Runs `lookup`. If its object is large and lacks the [`Extract`] that `key` names, waits for a turn and runs it again.
 /// It waits without the object, because otherwise each waiting request could keep another version in memory.
 async fn find_in_turn<F: Future<Output = Result<Option<Arc<Stored>>, String>>>(
@@ -154,16 +162,16 @@ async fn find_in_turn<F: Future<Output = Result<Option<Arc<Stored>>, String>>>(
     namespace: &str,
     key: impl Fn(&Stored) -> Option<EncodingKey>,
     lookup: impl Fn() -> F,
-) -> Result<Option<Arc<Stored>>, String> {
+) -> Result<Option<Found>, String> {
     let needs_turn =
         |object: &Stored| is_large(object) && key(object).is_some_and(|key| object.encoding(key).is_none());
     let found = lookup().await?;
     if !found.as_deref().is_some_and(needs_turn) {
-        return Ok(found);
+        return Ok(found.map(|object| Found { object, _turn: None }));
     }
     drop(found);
-    let _turn = take_turn(turns, namespace).await?;
-    lookup().await
+    let turn = take_turn(turns, namespace).await?;
+    Ok(lookup().await?.map(|object| Found { object, _turn: Some(turn) }))
 }
 
 fn is_large(object: &Stored) -> bool {
@@ -256,13 +264,13 @@ impl Objects for LiveObjects {
     async fn token_in(&self, namespace: &str, secret: &str) -> Result<Option<SecretToken>, String> {
         let key = |secret: &Stored| (!secret.is_deleting()).then_some(TOKEN);
         let in_cache = || std::future::ready(Ok(self.secrets.cached_object(Some(namespace), secret)));
-        let cached =
-            find_in_turn(&self.cache_turns, namespace, key, in_cache).await?.and_then(|secret| token_of(&secret));
+        let token = |secret: Found| token_of(&secret.object);
+        let cached = find_in_turn(&self.cache_turns, namespace, key, in_cache).await?.and_then(token);
         if matches!(cached, Some(SecretToken::Active(_))) {
             return Ok(cached);
         }
         let in_store = || read(&self.legacy_reads, &self.secrets, Some(namespace), secret);
-        Ok(find_in_turn(&self.store_turns, namespace, key, in_store).await?.and_then(|secret| token_of(&secret)))
+        Ok(find_in_turn(&self.store_turns, namespace, key, in_store).await?.and_then(token))
     }
 
     async fn lists_secret(
@@ -274,7 +282,7 @@ impl Objects for LiveObjects {
     ) -> Result<Option<bool>, String> {
         let found = self.find(Bound::ServiceAccount, namespace, account, uid, Some(SECRETS)).await?;
         let Some((Presence::Present, account)) = found else { return Ok(None) };
-        let names = Extract::of(&account, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
+        let names = Extract::of(&account.object, SECRETS, SUBDOMAIN_BYTES_MAX, |account| {
             let listed = items_at(account, &["secrets"]).iter().take(LISTED_SECRETS_MAX);
             listed.filter_map(|one| one["name"].as_str()).collect()
         });
@@ -320,6 +328,7 @@ mod tests {
     use crate::auth::tokens::{Notice, TokenError, Tokens};
     use api_storage::{ContinueKey, NewObject, Storage};
     use serde_json::json;
+    use std::task::{Context, Wake};
 
     #[tokio::test]
     async fn guessed_bootstrap_tokens_are_looked_up_in_the_cache() {
@@ -467,8 +476,8 @@ mod tests {
         assert_eq!(lookups.collect::<Vec<_>>().await, ["busy", "other", "busy", "busy"]);
     }
 
-    #[tokio::test]
-    async fn checks_that_wait_for_a_turn_keep_neither_their_object_nor_a_read() {
+    /// Also returns the cached version of the Secret `n/a`.
+    async fn with_large_secret() -> (Arc<LiveObjects>, Arc<Stored>) {
         let (objects, _) = with_account().await;
         let secret =
             json!({"metadata": {"name": "a", "namespace": "n", "uid": "1"}, "data": {"a": "x".repeat(40_000)}});
@@ -476,6 +485,31 @@ mod tests {
         objects.secrets.create(Some("n"), "a", new, None).await.unwrap();
         objects.secrets.catch_up().await.unwrap();
         let stored = objects.secrets.cached_object(Some("n"), "a").unwrap();
+        (objects, stored)
+    }
+
+    #[tokio::test]
+    async fn a_check_keeps_its_turn_until_it_has_decoded_its_object() {
+        /// Records at the end of the previous turn if the Secret was decoded.
+        struct Next(Arc<Stored>, Mutex<Option<bool>>);
+        impl Wake for Next {
+            fn wake(self: Arc<Self>) {
+                *self.1.lock() = Some(self.0.encoding(TOKEN).is_some());
+            }
+        }
+        let (objects, stored) = with_large_secret().await;
+        let mut check = objects.token_in("n", "a");
+        assert!(futures::poll!(&mut check).is_pending(), "it yields with the turn");
+        let next = Arc::new(Next(stored, Mutex::default()));
+        let mut waiting = std::pin::pin!(objects.cache_turns.acquire());
+        assert!(waiting.as_mut().poll(&mut Context::from_waker(&Arc::clone(&next).into())).is_pending());
+        check.await.unwrap();
+        assert_eq!(*next.1.lock(), Some(true));
+    }
+
+    #[tokio::test]
+    async fn checks_that_wait_for_a_turn_keep_neither_their_object_nor_a_read() {
+        let (objects, stored) = with_large_secret().await;
         let references = Arc::strong_count(&stored);
 
         let _turns = [&objects.cache_turns, &objects.store_turns].map(|turns| turns.try_acquire().unwrap());
