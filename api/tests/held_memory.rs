@@ -9,7 +9,7 @@ use api::auth::UserInfo;
 use api::auth::authz::Authorizer;
 use api::auth::keys::SigningKey;
 use api::auth::objects::LiveObjects;
-use api::auth::tokens::Tokens;
+use api::auth::tokens::{Kubernetes, Ref, Tokens};
 use api::config::KubeletClient;
 use api::filters::request_info::RequestInfo;
 use api::handlers::{Handlers, Kubelets};
@@ -47,6 +47,7 @@ const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
 struct Server {
     handlers: Handlers,
     store: Arc<Gate>,
+    tokens: Arc<Tokens>,
 }
 
 impl Server {
@@ -60,7 +61,7 @@ impl Server {
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let signing_key = SigningKey::from_pem(key.serialize_pem().as_bytes()).expect("a key");
         let objects = Arc::new(LiveObjects::new(registry.kinds()).expect("stored"));
-        let tokens = Tokens::new("https://issuer".into(), Vec::new(), signing_key, objects);
+        let tokens = Arc::new(Tokens::new("https://issuer".into(), Vec::new(), signing_key, objects));
         let names = rcgen::CertificateParams::new(vec!["client".to_owned()]).expect("parameters");
         let certificate = names.self_signed(&key).expect("signed").pem();
         let client = KubeletClient {
@@ -69,8 +70,8 @@ impl Server {
             ca_pem: certificate.into(),
         };
         let kubelets = Kubelets::new(&client).expect("a client");
-        let handlers = Handlers::new(registry, Arc::new(tokens), Some(kubelets), CancellationToken::new());
-        Self { handlers, store }
+        let handlers = Handlers::new(registry, Arc::clone(&tokens), Some(kubelets), CancellationToken::new());
+        Self { handlers, store, tokens }
     }
 
     async fn send(&self, method: Method, path: &str, media_type: &str, body: &Value) -> u16 {
@@ -132,6 +133,7 @@ async fn waiting_requests_keep_little_memory() {
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     assert_eq!(server.send(Method::POST, accounts, JSON, &account).await, 201);
     pods_that_grow_before_their_validation(&server).await;
+    tokens_with_many_audiences(&server).await;
     logs_of_a_silent_node(&server).await;
     second_write_of_a_forced_deletion(&server).await;
 
@@ -208,6 +210,23 @@ async fn second_write_of_a_forced_deletion(server: &Server) {
     let held = before.saturating_sub(ALLOCATOR.current_usage());
     assert_eq!(server.store.waiting(), 0, "the write is cancelled");
     assert!(held < POD_BYTES, "a deletion that has marked the pod keeps {held} bytes");
+    server.store.set_open(true);
+}
+
+/// Checks a token whose account is not in the cache, while the store does not respond.
+async fn tokens_with_many_audiences(server: &Server) {
+    let serviceaccount = Ref { name: "gated-read".to_owned(), uid: "1".to_owned() };
+    let bound = Kubernetes { namespace: "default".to_owned(), serviceaccount, ..Kubernetes::default() };
+    let now_seconds = jiff::Timestamp::now().as_second().unsigned_abs();
+    let claims = server.tokens.claims(bound, vec!["a".to_owned(); 2_500], now_seconds, 3600);
+    let token = server.tokens.key().sign(&claims).expect("signed");
+
+    server.store.set_open(false);
+    let before = ALLOCATOR.current_usage();
+    let mut checks = pin!(join_all((0..REQUESTS).map(|_| server.tokens.verify(&token, &claims.aud[..1]))));
+    assert!(futures::poll!(&mut checks).is_pending());
+    let held = ALLOCATOR.current_usage().saturating_sub(before);
+    assert!(held < REQUESTS * token.len(), "{REQUESTS} checks of a token keep {held} bytes");
     server.store.set_open(true);
 }
 

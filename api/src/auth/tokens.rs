@@ -313,19 +313,23 @@ impl Tokens {
         if let Some(parts) = bootstrap::parse(token) {
             return self.verify_bootstrap(parts, audiences).await;
         }
-        let known = match self.signed(token) {
+        let mut known = match self.signed(token) {
             // Checked after bound tokens, so that these do not pay for it.
             Err(_) if token.len() <= TOKEN_BYTES_MAX && legacy::is_legacy(token) => {
                 return self.verify_legacy(token, audiences).await;
             }
             outcome => outcome?,
         };
-        let claims = &known.claims;
         let wanted = if audiences.is_empty() { &self.audiences } else { audiences };
-        let matching = common_audiences(wanted, &claims.aud);
+        let matching = common_audiences(wanted, &known.claims.aud);
         if matching.is_empty() {
-            return Err(TokenError::Audience { actual: claims.aud.clone(), wanted: wanted.to_vec() });
+            return Err(TokenError::Audience { actual: known.claims.aud.clone(), wanted: wanted.to_vec() });
         }
+        // A token that is too long for the cache can have 120 KB of audiences, which no limit counts during the lookups.
+        if let Some(uncached) = Arc::get_mut(&mut known) {
+            uncached.claims.aud = Vec::new();
+        }
+        let claims = &known.claims;
         let Kubernetes { namespace, serviceaccount, pod, secret, node, .. } = &claims.kubernetes;
         self.check_presence(Bound::ServiceAccount, namespace, serviceaccount).await?;
         match (secret, pod, node) {

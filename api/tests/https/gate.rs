@@ -1,4 +1,4 @@
-//! A store for tests that can delay writes of objects named `gated` and counts reads of objects named `counted`.
+//! A store for tests that can delay writes of objects named `gated` and reads of `gated-read`. It counts reads of `counted`.
 
 use async_trait::async_trait;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,7 +30,7 @@ impl Gate {
         self.is_open.send_replace(is_open);
     }
 
-    /// Number of writes that wait until the gate opens.
+    /// Number of requests that wait until the gate opens.
     pub(crate) fn waiting(&self) -> usize {
         self.is_open.receiver_count()
     }
@@ -45,8 +45,12 @@ impl Gate {
         let is_for = |suffix: &[u8]| txn.compare.iter().any(|one| one.key.ends_with(suffix));
         let removes = txn.success.iter().any(|one| matches!(one.request, Some(Request::RequestDeleteRange(_))));
         if is_for(b"/gated") || (removes && is_for(b"/gated-removal")) {
-            let _ = self.is_open.subscribe().wait_for(|is_open| *is_open).await;
+            self.wait_until_open().await;
         }
+    }
+
+    async fn wait_until_open(&self) {
+        let _ = self.is_open.subscribe().wait_for(|is_open| *is_open).await;
     }
 }
 
@@ -62,6 +66,9 @@ macro_rules! delegate {
             async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse> {
                 if request.key.ends_with(b"/counted") {
                     self.reads.fetch_add(1, Ordering::SeqCst);
+                }
+                if request.key.ends_with(b"/gated-read") {
+                    self.wait_until_open().await;
                 }
                 self.store.range(request).await
             }
