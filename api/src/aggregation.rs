@@ -22,6 +22,7 @@ use monitor::Monitor;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -147,7 +148,14 @@ impl Aggregator {
     }
 
     async fn sync(&mut self) -> Result<(), Status> {
-        let wanted = remote_api_services(&self.registry).await?;
+        // The monitors must continue meanwhile: they can hold the permits for lists that this read waits for.
+        let mut read = pin!(remote_api_services(&self.registry));
+        let wanted = loop {
+            tokio::select! {
+                wanted = &mut read => break wanted?,
+                Some(_aborted) = self.monitors.next() => {}
+            }
+        };
         let identity = self.identity.borrow_and_update().clone();
         let before = self.registry.snapshot();
         let (mut extensions, mut has_changed) = (before.extensions().clone(), false);
@@ -221,4 +229,29 @@ async fn remote_api_services(registry: &Registry) -> Result<BTreeMap<String, Val
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::Settings;
+    use api_storage::{ContinueKey, Storage};
+    use store_client::MemoryStore;
+
+    #[tokio::test]
+    async fn monitors_run_while_the_api_services_are_read() {
+        let storage = Storage::new(Arc::new(MemoryStore::new()), ContinueKey::new(b"test"));
+        let settings = Settings { service_cidr: "10.96.0.0/24".parse().unwrap(), node_ports: 30_000..=30_099 };
+        let registry = Arc::new(Registry::new(crate::resources::TABLE, &storage, Arc::default(), &settings));
+        let (has_run, seen) = watch::channel(false);
+        let monitor = async move {
+            has_run.send_replace(true);
+            std::future::pending().await
+        };
+        let monitors = FuturesUnordered::from_iter([abortable(monitor.boxed()).0]);
+        let identity = watch::channel(None).1;
+        let mut aggregator = Aggregator { registry, identity, monitored: BTreeMap::new(), monitors };
+        assert!(futures::poll!(pin!(aggregator.sync())).is_pending(), "the cache is not filled yet");
+        assert!(*seen.borrow());
+    }
 }
