@@ -70,7 +70,7 @@ impl Blocked {
         if self.count.load(Ordering::Relaxed) == 0 || is_exempt(info, user) {
             return Ok(());
         }
-        targets(info, user, headers).try_for_each(|target| self.apply_rules(info, &target))
+        self.check_start(info, user, headers)
     }
 
     /// Checks an update or patch as a create. The handler returns the error if the request would create its object. Other requests pass.
@@ -99,7 +99,14 @@ impl Blocked {
         if self.count.load(Ordering::Relaxed) == 0 || user.in_group(MASTERS) || !impersonate::is_requested(headers) {
             return Ok(());
         }
-        targets(info, user, headers).try_for_each(|target| self.apply_rules(info, &target))
+        self.check_start(info, user, headers)
+    }
+
+    /// A watch with initial events is also checked as a list, because informers use it as one. A later rule against lists does not end it.
+    fn check_start(&self, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
+        let is_list = info.verb() == Verb::Watch && info.query().wants_initial_events();
+        let list = is_list.then(|| Target { verb: "list", ..target(info, user, headers) });
+        targets(info, user, headers).chain(list).try_for_each(|target| self.apply_rules(info, &target))
     }
 
     fn apply_rules(&self, info: &RequestInfo, target: &Target) -> Result<(), Status> {
@@ -361,6 +368,22 @@ mod tests {
             blocked.set(vec![Block::parse("a", rule).expect("a valid rule")]);
             let info = RequestInfo::from_parts(&Method::GET, path, "").expect("a good path");
             assert_eq!(blocked.check(&info, &jane, headers).is_err(), is_blocked, "{rule} {path}");
+        }
+    }
+
+    #[test]
+    fn a_rule_against_lists_blocks_the_watches_that_begin_with_all_objects() {
+        let (blocked, jane) = (Blocked::default(), UserInfo::new("jane", ["dev"]));
+        blocked.set(vec![Block::parse("a", "verb=list").expect("a valid rule")]);
+        for (query, is_blocked) in [
+            ("watch=1", true),
+            ("watch=1&resourceVersion=0", true),
+            ("watch=1&resourceVersion=5&sendInitialEvents=true", true),
+            ("watch=1&resourceVersion=5", false),
+            ("watch=1&sendInitialEvents=false", false),
+        ] {
+            let info = RequestInfo::from_parts(&Method::GET, "/api/v1/pods", query).expect("a good path");
+            assert_eq!(blocked.check(&info, &jane, &HeaderMap::new()).is_err(), is_blocked, "{query}");
         }
     }
 

@@ -47,13 +47,12 @@ impl Call<'_> {
         if is_behind || converts {
             Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
         }
-        let has_revision = matches!(start, WatchStart::From(_));
         let mut options = WatchOptions {
             namespace: self.scope().map(str::to_owned),
             predicate: self.predicate()?,
             start,
             bookmarks: query.flag("allowWatchBookmarks").unwrap_or(false),
-            send_initial_events: Some(query.flag("sendInitialEvents").unwrap_or(!has_revision)),
+            send_initial_events: Some(query.wants_initial_events()),
             is_send_initial_events_default: query.flag("sendInitialEvents").is_none(),
             timeout: Some(timeout),
             // Nodes share their queues, because thousands of them can reconnect at once.

@@ -101,6 +101,11 @@ impl Query {
     pub(crate) fn revision(&self) -> Result<Option<i64>, Status> {
         self.get("resourceVersion").filter(|text| !text.is_empty()).map(parse_revision).transpose()
     }
+
+    /// True if a watch begins with an event for each existing object.
+    pub(crate) fn wants_initial_events(&self) -> bool {
+        self.flag("sendInitialEvents").unwrap_or_else(|| matches!(self.revision(), Ok(None | Some(0))))
+    }
 }
 
 /// The key and the value; `None` if the pair is ignored.
