@@ -3,6 +3,7 @@
 use super::negotiate::Encoding;
 use super::watch::of_watch;
 use super::{Call, protobuf};
+use crate::filters::authorize;
 use crate::http::Body;
 use crate::registry::{Object, subresource};
 use ::http::{Response, StatusCode};
@@ -25,6 +26,10 @@ impl Call<'_> {
             let why = "a machine can only read the claims and local volumes of its own node";
             return Err(Status::forbidden(self.kind.resource(), self.name(), why));
         }
+        if self.is_pod_of_another_node(&stored) {
+            // Boxed, because it would enlarge the futures of all requests.
+            Box::pin(self.authorize_again()).await?;
+        }
         let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
         let needs_encoding = output.encoding == Encoding::Protobuf && !protobuf::is_encoded(self.shown, &stored);
@@ -38,6 +43,20 @@ impl Call<'_> {
                 .await;
         }
         self.converted_object(StatusCode::OK, &Object::Stored(stored)).await
+    }
+
+    /// True if a node reads a pod that is not bound to it. Its mirror pod of that name may have been replaced since the authorization.
+    fn is_pod_of_another_node(&self, stored: &Stored) -> bool {
+        let is_other = |node| stored.field("spec.nodeName") != Some(node);
+        self.cx.user.node_name().is_some_and(is_other)
+            && self.kind.info.group.is_empty()
+            && self.kind.info.resource == "pods"
+    }
+
+    /// Repeats the authorization with a cache that is at least as new as the object that was read.
+    async fn authorize_again(&self) -> Result<(), Status> {
+        self.kind.store()?.catch_up().await.map_err(|error| self.kind.status(&error, self.name()))?;
+        authorize::check(self.registry().authorizer(), self.cx).await
     }
 
     fn stored_scale(&self, stored: &Stored) -> Result<Response<Body>, Status> {

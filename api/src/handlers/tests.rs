@@ -50,7 +50,7 @@ mod writes;
 
 use super::Handlers;
 use crate::auth::UserInfo;
-use crate::auth::authz::Authorizer;
+use crate::auth::authz::{Authorizer, NodeAuthorizer};
 use crate::auth::keys::SigningKey;
 use crate::auth::objects::LiveObjects;
 use crate::auth::tokens::Tokens;
@@ -123,7 +123,8 @@ impl Server {
     }
 
     async fn on_storage(storage: Storage, change: impl FnOnce(Registry) -> Registry) -> Self {
-        let authorizer = Arc::new(Authorizer::default());
+        let nodes = NodeAuthorizer::new(&storage, bootstrap::node_rules());
+        let authorizer = Arc::new(Authorizer::default().with_nodes(nodes));
         let settings = Settings { service_cidr: "10.96.0.0/24".parse().expect("a range"), node_ports: 30_000..=30_099 };
         let registry = Arc::new(change(Registry::new(resources::TABLE, &storage, authorizer, &settings)));
         bootstrap::run(&registry, None).await.expect("bootstrapped");

@@ -1,5 +1,5 @@
-//! Writes of a compromised node that must not block the later writes of controllers and administrators, or get past NodeRestriction
-//! with the help of a webhook.
+//! Requests of a compromised node. They must not block the later writes of controllers and administrators, get past NodeRestriction
+//! with the help of a webhook, or read the pods of other nodes.
 
 use super::size_reserve::longest_padding;
 use super::webhooks::{backend, hook};
@@ -34,6 +34,20 @@ async fn set_status(server: &Server, path: &str, status: Value) -> u16 {
 async fn mark_unknown(server: &Server, path: &str) -> u16 {
     let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
     server.patch(&format!("{path}/status"), "strategic-merge-patch", &patch).await.code
+}
+
+/// The handlers run after authorization. So this is a GET that was allowed for an earlier mirror pod, and then waited for a revision.
+#[tokio::test]
+async fn a_node_does_not_get_the_pod_that_has_replaced_its_mirror_pod() {
+    let (mut server, admin) = start_as_node().await;
+    let node = std::mem::replace(&mut server.user, admin);
+    let mut other = pod("db-3");
+    other["spec"]["nodeName"] = json!("other");
+    let created = server.post(PODS, &other).await.expect(201);
+    let revision = created["metadata"]["resourceVersion"].as_str().unwrap();
+    server.user = node;
+    server.get(&format!("{PODS}/db-3?resourceVersion={revision}")).await.expect(403);
+    server.get(&format!("{PODS}/p?resourceVersion={revision}")).await.expect(200);
 }
 
 #[tokio::test]
