@@ -55,7 +55,7 @@ const CLAIM: &str = "local-volume";
 #[derive(Debug, Default)]
 pub struct State {
     tokens: Tokens,
-    certificates: Certificates,
+    pub(crate) certificates: Certificates,
     made_at: Option<Instant>,
     made_from: Metadata,
     /// Number of ephemeral containers at that time. A new one can mount further volumes.

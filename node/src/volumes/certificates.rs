@@ -12,9 +12,9 @@ use crate::api_request::API_MAX;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PodCertificateProjection;
 use keys::Key;
-use requests::Decision;
 pub(crate) use requests::Requester;
-use std::collections::BTreeMap;
+use requests::{Decision, Rejection};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Certificates of one pod; further ones fail. An RSA key takes seconds to generate.
 const CERTIFICATES_MAX: usize = 32;
@@ -39,6 +39,7 @@ pub struct Credential {
     pub key: String,
     pub chain: String,
     renew_at: Timestamp,
+    expires_at: Timestamp,
 }
 
 impl std::fmt::Debug for Credential {
@@ -54,6 +55,8 @@ struct Source {
     next: Next,
     /// The error of the last step.
     failure: Option<String>,
+    /// The reasons of the events since the newest certificate was issued.
+    reported: BTreeSet<&'static str>,
 }
 
 /// The state of the next certificate of a source.
@@ -66,12 +69,12 @@ enum Next {
     /// The signer has not decided yet. The second field is the name of the request.
     Requested(Key, String),
     /// The signer has denied the request, or has failed. As in the kubelet, no further request is made.
-    Rejected(String),
+    Rejected(Rejection),
 }
 
 impl Certificates {
     /// Takes the next step for each certificate that is missing or due, within [`API_MAX`] for all of them. Returns the volume and
-    /// message of each problem.
+    /// message of each error that fails the sync.
     pub(crate) async fn ensure(
         &mut self,
         requester: &Requester<'_>,
@@ -90,12 +93,24 @@ impl Certificates {
                 // This message stays if the time ends during the step.
                 source.failure = Some("timed out while requesting a certificate".to_owned());
                 source.failure = source.advance(requester, projection, now).await.err();
+                if let (Some(error), Some(_)) = (&source.failure, &source.issued) {
+                    let (namespace, pod) = (requester.namespace(), &requester.pod.metadata.name);
+                    tracing::warn!(namespace, pod, error, "failed to renew a pod's certificate; retrying");
+                }
             }
         };
         let _ = tokio::time::timeout(API_MAX, steps).await;
-        let problems =
-            self.sources.iter().filter_map(|((volume, _), source)| Some((volume.clone(), source.problem(now)?)));
-        problems.chain(excess).collect()
+        let errors = self.sources.iter().filter_map(|((volume, _), source)| Some((volume.clone(), source.error()?)));
+        errors.chain(excess).collect()
+    }
+
+    /// Returns the reason and message of each event that is due. As in the kubelet, each is returned once per certificate.
+    pub(crate) fn new_warnings(&mut self, now: Timestamp) -> Vec<(&'static str, String)> {
+        let mut new = Vec::new();
+        for source in self.sources.values_mut() {
+            new.extend(source.warnings(now).into_iter().filter(|(reason, _)| source.reported.insert(reason)));
+        }
+        new
     }
 
     /// # Errors
@@ -119,12 +134,12 @@ impl Source {
                 Decision::Pending => {}
                 // The controller manager deletes requests after 15 minutes.
                 Decision::Deleted => self.next = Next::Generated(key.clone()),
-                Decision::Rejected(message) => self.next = Next::Rejected(message),
-                Decision::Issued { chain, renew_at } => {
+                Decision::Rejected(rejection) => self.next = Next::Rejected(rejection),
+                Decision::Issued { chain, renew_at, expires_at } => {
                     let jitter = SignedDuration::from_secs(rand::random_range(0..JITTER_SECONDS_MAX));
                     let renew_at = renew_at.checked_add(jitter).unwrap_or(renew_at);
-                    self.issued = Some(Credential { key: key.pem.clone(), chain, renew_at });
-                    self.next = Next::NotBegun;
+                    let issued = Some(Credential { key: key.pem.clone(), chain, renew_at, expires_at });
+                    *self = Self { issued, ..Self::default() };
                     return Ok(());
                 }
             }
@@ -139,16 +154,26 @@ impl Source {
         Ok(())
     }
 
-    /// The message for an event. A failed renewal has none until it is overdue.
-    fn problem(&self, now: Timestamp) -> Option<String> {
-        match (&self.next, &self.issued) {
-            (Next::Rejected(message), _) => Some(message.clone()),
-            (_, None) => self.failure.clone(),
-            (_, Some(issued)) if now.duration_since(issued.renew_at) > OVERDUE => {
-                let cause = self.failure.as_deref().unwrap_or("the signer has not issued a new certificate");
-                Some(format!("PodCertificate refresh overdue: {cause}"))
-            }
-            (_, Some(_)) => None,
+    /// As in the kubelet, a late renewal is no error of the volume, but a rejected one is.
+    fn error(&self) -> Option<String> {
+        match &self.next {
+            Next::Rejected(rejection) => Some(rejection.error()),
+            _ => self.failure.clone().filter(|_| self.issued.is_none()),
         }
+    }
+
+    /// The kubelet's events for this state. Unlike there, that of a late renewal has its cause.
+    fn warnings(&self, now: Timestamp) -> Vec<(&'static str, String)> {
+        let mut warnings = Vec::new();
+        if let Next::Rejected(rejection) = &self.next {
+            warnings.push(rejection.event());
+        } else if self.issued.as_ref().is_some_and(|issued| now.duration_since(issued.renew_at) > OVERDUE) {
+            let cause = self.failure.as_deref().unwrap_or("the signer has not issued a new certificate");
+            warnings.push(("CertificateOverdueForRefresh", format!("PodCertificate refresh overdue: {cause}")));
+        }
+        if self.issued.as_ref().is_some_and(|issued| now > issued.expires_at) {
+            warnings.push(("CertificateExpired", "PodCertificate expired".to_owned()));
+        }
+        warnings
     }
 }

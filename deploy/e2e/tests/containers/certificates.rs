@@ -20,15 +20,41 @@ jq --rawfile chain pod.crt --arg start "$(time_of -startdate)" --arg last "$(tim
     kubectl replace --subresource=status -f -
 "#;
 
+const DENY: &str = r#"
+kubectl get podcertificaterequests --field-selector spec.podName=denied -o json |
+    jq '.items[0] | .status.conditions = [{type: "Denied", status: "True", reason: "No", message: "", lastTransitionTime: (now | todate)}]' |
+    kubectl replace --subresource=status -f -
+"#;
+
 pub(crate) fn a_pod_gets_a_certificate_and_the_trust_bundle_of_its_signer(cluster: &Cluster) -> Result<()> {
     let folder = cluster.shared("signer")?;
     let in_folder = |commands: &str| cluster.shell(&format!("cd {} && {commands}", folder.display()));
     in_folder(CREATE_CA)?;
+    create_pod(cluster, "certified")?;
+    in_folder(ISSUE)?;
+    cluster.shell("kubectl wait --for=condition=Ready pod/certified --timeout=120s")?;
+
+    let exec = "kubectl exec certified -- /bin/busybox";
+    ensure!(cluster.shell(&format!("{exec} stat -Lc '%a %u' /tls/bundle"))?.trim() == "600 1000");
+    in_folder(&format!(
+        "{exec} cat /tls/ca >ca && {exec} cat /tls/bundle >bundle && openssl verify -CAfile ca bundle"
+    ))?;
+    ensure!(in_folder("openssl pkey -in bundle -pubout")? == in_folder("openssl x509 -in bundle -noout -pubkey")?);
+
+    create_pod(cluster, "denied")?;
+    cluster.shell(DENY)?;
+    cluster
+        .until_holds("kubectl get events --field-selector involvedObject.name=denied,reason=Denied", "was denied")?;
+    cluster.shell("kubectl delete pod denied").map(drop)
+}
+
+/// Creates a pod, and waits until it has requested its certificate.
+fn create_pod(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.apply(&format!(
         r#"
 apiVersion: v1
 kind: Pod
-metadata: {{name: certified}}
+metadata: {{name: {name}}}
 spec:
   terminationGracePeriodSeconds: 1
   securityContext: {{runAsUser: 1000}}
@@ -41,15 +67,6 @@ spec:
       - podCertificate: {{signerName: example.com/pods, keyType: ECDSAP256, credentialBundlePath: bundle}}
 "#
     ))?;
-    cluster.until_holds("kubectl get events --field-selector involvedObject.name=certified", "not issued yet")?;
-    in_folder(ISSUE)?;
-    cluster.shell("kubectl wait --for=condition=Ready pod/certified --timeout=120s")?;
-
-    let exec = "kubectl exec certified -- /bin/busybox";
-    ensure!(cluster.shell(&format!("{exec} stat -Lc '%a %u' /tls/bundle"))?.trim() == "600 1000");
-    in_folder(&format!(
-        "{exec} cat /tls/ca >ca && {exec} cat /tls/bundle >bundle && openssl verify -CAfile ca bundle"
-    ))?;
-    ensure!(in_folder("openssl pkey -in bundle -pubout")? == in_folder("openssl x509 -in bundle -noout -pubkey")?);
-    Ok(())
+    let events = format!("kubectl get events --field-selector involvedObject.name={name}");
+    cluster.until_holds(&events, "not issued yet").map(drop)
 }

@@ -53,6 +53,9 @@ impl Worker {
         });
         let outcome = self.unless_stuck(work).await;
         self.volumes = state;
+        for (reason, message) in self.volumes.certificates.new_warnings(now) {
+            self.shared.recorder.pod(pod, None, true, reason, message);
+        }
         let Err(error) = outcome? else {
             self.volume_error = None;
             self.volumes_failing_since = None;

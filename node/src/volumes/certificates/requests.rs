@@ -10,6 +10,7 @@ use k8s_openapi::api::certificates::v1::{
     PodCertificateRequest, PodCertificateRequestSpec, PodCertificateRequestStatus,
 };
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{GetParams, ListParams, ObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::Deserialize;
@@ -25,12 +26,38 @@ pub(super) enum Decision {
     Pending,
     /// The request no longer exists.
     Deleted,
-    /// The condition `Denied` or `Failed`, with the kubelet's message.
-    Rejected(String),
+    Rejected(Rejection),
     Issued {
         chain: String,
         renew_at: Timestamp,
+        expires_at: Timestamp,
     },
+}
+
+/// The condition `Denied` or `Failed` of a request.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    is_denied: bool,
+    /// `NAMESPACE/NAME`
+    request: String,
+    reason: String,
+    message: String,
+}
+
+impl Rejection {
+    /// The kubelet's error for the volume.
+    pub(super) fn error(&self) -> String {
+        let Self { reason, message, .. } = self;
+        let outcome = if self.is_denied { "denied" } else { "failed" };
+        format!("PodCertificateRequest was permanently {outcome}: reason={reason:?} message={message:?}")
+    }
+
+    /// The reason and message of the kubelet's event.
+    pub(super) fn event(&self) -> (&'static str, String) {
+        let Self { request, reason, message, .. } = self;
+        let (event, outcome) = if self.is_denied { ("Denied", "was denied") } else { ("Failed", "failed") };
+        (event, format!("PodCertificateRequest {request} {outcome}, reason={reason:?}, message={message:?}"))
+    }
 }
 
 impl Requester<'_> {
@@ -74,7 +101,8 @@ impl Requester<'_> {
         // A list, because a node gets 403 instead of 404 for a request that no longer exists.
         let params = ListParams::default().fields(&format!("spec.nodeName={},metadata.name={name}", self.node_name));
         let found = request("read the PodCertificateRequest", self.api().list(&params)).await?.items.pop();
-        Ok(found.map_or(Decision::Deleted, |found| decision(found.status.unwrap_or_default())))
+        let request = format!("{}/{name}", self.namespace());
+        Ok(found.map_or(Decision::Deleted, |found| decision(request, found.status.unwrap_or_default())))
     }
 
     /// Reads the UID of an object. The rest of its metadata is skipped: `managedFields` can take 30 MB when decoded.
@@ -96,19 +124,16 @@ impl Requester<'_> {
     }
 }
 
-fn decision(status: PodCertificateRequestStatus) -> Decision {
-    for condition in status.conditions.iter().flatten() {
-        match (condition.type_.as_str(), &status.certificate_chain, &status.begin_refresh_at) {
-            ("Issued", Some(chain), Some(renew_at)) => {
+fn decision(request: String, status: PodCertificateRequestStatus) -> Decision {
+    for Condition { type_, reason, message, .. } in status.conditions.into_iter().flatten() {
+        match (type_.as_str(), &status.certificate_chain, &status.begin_refresh_at, &status.not_after) {
+            ("Issued", Some(chain), Some(renew_at), Some(expires_at)) => {
                 // Text between the certificates is dropped, because some programs cannot read it.
                 let chain = pem::blocks(chain.as_bytes()).map(|block| pem::encode_certificate(&block.der)).collect();
-                return Decision::Issued { chain, renew_at: renew_at.0 };
+                return Decision::Issued { chain, renew_at: renew_at.0, expires_at: expires_at.0 };
             }
-            (outcome @ ("Denied" | "Failed"), ..) => {
-                let (outcome, reason, message) = (outcome.to_lowercase(), &condition.reason, &condition.message);
-                return Decision::Rejected(format!(
-                    "PodCertificateRequest was permanently {outcome}: reason={reason:?} message={message:?}"
-                ));
+            ("Denied" | "Failed", ..) => {
+                return Decision::Rejected(Rejection { is_denied: type_ == "Denied", request, reason, message });
             }
             _ => {}
         }

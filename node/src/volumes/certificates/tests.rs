@@ -14,6 +14,8 @@ struct Syncs(Certificates);
 struct Synced {
     created: Vec<Value>,
     errors: Vec<String>,
+    /// `REASON: MESSAGE` of each event.
+    events: Vec<String>,
 }
 
 impl Syncs {
@@ -35,6 +37,7 @@ impl Syncs {
         Synced {
             created: api.writes().into_iter().map(|write| write.body).collect(),
             errors: errors.into_iter().map(|(_, error)| error).collect(),
+            events: self.0.new_warnings(now).iter().map(|(reason, message)| format!("{reason}: {message}")).collect(),
         }
     }
 
@@ -69,6 +72,7 @@ fn issued(content: u8) -> Option<Value> {
     let mut status = ended("Issued");
     status["certificateChain"] = format!("a comment\n{}", pem::encode_certificate(&[content])).into();
     status["beginRefreshAt"] = RENEW_AT.into();
+    status["notAfter"] = "2027-01-01T13:00:00Z".into();
     Some(status)
 }
 
@@ -76,7 +80,7 @@ fn issued(content: u8) -> Option<Value> {
 #[tokio::test]
 async fn a_certificate_is_requested_once_in_the_name_of_the_pod() {
     let mut syncs = Syncs::default();
-    let Synced { mut created, errors } = syncs.run(-60, None).await;
+    let Synced { mut created, errors, .. } = syncs.run(-60, None).await;
     assert_eq!((created.len(), errors.len(), syncs.credential()), (1, 0, None));
     assert_eq!(
         created[0]["metadata"]["ownerReferences"],
@@ -95,19 +99,32 @@ async fn a_certificate_is_requested_once_in_the_name_of_the_pod() {
 }
 
 #[tokio::test]
-async fn a_renewal_replaces_key_and_certificate_together_and_is_reported_if_it_is_late() {
+async fn a_renewal_replaces_key_and_certificate_together() {
     let mut syncs = Syncs::with_certificate().await;
     let first = syncs.credential().unwrap();
     let begun = syncs.run(5, None).await;
     assert_eq!((begun.created.len(), begun.errors.len()), (1, 0));
-    let late = syncs.run(16, Some(json!({}))).await;
-    assert_eq!(late.errors, ["PodCertificate refresh overdue: the signer has not issued a new certificate"]);
+    syncs.run(16, Some(json!({}))).await;
     assert_eq!(syncs.credential().as_ref(), Some(&first));
 
     syncs.run(16, issued(2)).await;
     let (key, chain) = syncs.credential().unwrap();
     assert_ne!(key, first.0);
     assert_eq!(chain, pem::encode_certificate(&[2]));
+}
+
+#[tokio::test]
+async fn a_late_renewal_and_the_expiry_are_reported_once_and_do_not_fail_the_volume() {
+    const LATE: &str =
+        "CertificateOverdueForRefresh: PodCertificate refresh overdue: the signer has not issued a new certificate";
+    const EXPIRED: &str = "CertificateExpired: PodCertificate expired";
+    let mut syncs = Syncs::with_certificate().await;
+    for (minutes, wanted) in [(5, None), (16, Some(LATE)), (17, None), (61, Some(EXPIRED)), (62, None)] {
+        let Synced { errors, events, .. } = syncs.run(minutes, Some(json!({}))).await;
+        assert!(errors.is_empty(), "{errors:?}");
+        assert_eq!(events, wanted.as_slice(), "{minutes}");
+    }
+    assert_eq!(syncs.run(62, issued(2)).await.events, [LATE, EXPIRED], "the next certificate has the same times");
 }
 
 #[tokio::test]
@@ -119,16 +136,20 @@ async fn a_deleted_request_is_created_again_with_the_same_key() {
 
 #[tokio::test]
 async fn a_rejected_renewal_is_not_repeated_and_the_old_certificate_stays() {
-    for outcome in ["Denied", "Failed"] {
+    for (outcome, verb) in [("Denied", "was denied"), ("Failed", "failed")] {
         let mut syncs = Syncs::with_certificate().await;
         syncs.run(5, None).await;
         let message = format!(
             "PodCertificateRequest was permanently {}: reason=\"Why\" message=\"text\"",
             outcome.to_lowercase()
         );
-        for status in [Some(ended(outcome)), None] {
-            let Synced { created, errors } = syncs.run(5, status).await;
-            assert_eq!((created.len(), errors), (0, vec![message.clone()]));
+        // The fake server names a new object after its resource.
+        let event = format!(
+            "{outcome}: PodCertificateRequest n/podcertificaterequests {verb}, reason=\"Why\", message=\"text\""
+        );
+        for (status, wanted) in [(Some(ended(outcome)), vec![event]), (None, vec![])] {
+            let Synced { created, errors, events } = syncs.run(5, status).await;
+            assert_eq!((created.len(), errors, events), (0, vec![message.clone()], wanted));
         }
         assert!(syncs.credential().is_some());
     }
@@ -140,10 +161,9 @@ async fn a_failed_request_does_not_stop_the_other_sources() {
     let errors = Syncs::default().run_with(&without_account, 3, 0).await.errors;
     assert_eq!((without_account.reads(), errors.len()), (3, 3));
     assert!(errors[0].starts_with("failed to get the service account"), "{errors:?}");
-    assert!(
-        Syncs::with_certificate().await.run_with(&without_account, 1, 5).await.errors.is_empty(),
-        "it is not overdue"
-    );
+    let renewal = Syncs::with_certificate().await.run_with(&without_account, 1, 16).await;
+    assert!(renewal.errors.is_empty(), "the volume keeps the old certificate");
+    assert!(renewal.events[0].contains("overdue: failed to get the service account"), "{:?}", renewal.events);
 }
 
 #[tokio::test(start_paused = true)]
@@ -159,7 +179,7 @@ async fn sources_share_one_time_limit_and_take_turns_if_their_requests_hang() {
 
 #[tokio::test]
 async fn the_certificates_of_one_pod_are_limited() {
-    let Synced { created, errors } = Syncs::default().run_with(&api(None), CERTIFICATES_MAX + 2, 0).await;
+    let Synced { created, errors, .. } = Syncs::default().run_with(&api(None), CERTIFICATES_MAX + 2, 0).await;
     assert_eq!(created.len(), CERTIFICATES_MAX);
     assert_eq!(errors, ["the pod has more than 32 podCertificate sources"]);
 }
