@@ -35,6 +35,7 @@ mod reads;
 mod security;
 mod services;
 mod size_reserve;
+mod slow_requests;
 mod storage;
 mod stored_bytes;
 mod subresources;
