@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+/// Unused slots for the memory of responses that an idle connection can keep.
+const IDLE_KEPT_SLOTS_MAX: usize = 16;
 /// rustls buffers this much of an incomplete message, such as a key update.
 const ENCRYPTED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum input that the HTTP parser keeps while a request is incomplete.
@@ -269,6 +271,10 @@ impl Usage {
     fn kept_bytes(&self) -> usize {
         let mut kept = self.kept.lock();
         kept.retain(|kept| kept.strong_count() > 0);
+        // Otherwise an idle connection would keep a slot for each request of its busiest interval.
+        if kept.capacity() > 4 * kept.len() + IDLE_KEPT_SLOTS_MAX {
+            kept.shrink_to_fit();
+        }
         kept.iter().filter_map(Weak::upgrade).map(|kept| kept.kept_bytes()).sum()
     }
 
@@ -547,6 +553,16 @@ pub(super) fn text_bytes(headers: &HeaderMap) -> usize {
 mod tests {
     use super::*;
     use ::http::{HeaderName, HeaderValue};
+
+    #[test]
+    fn a_connection_releases_the_slots_of_ended_responses() {
+        let usage = Arc::new(Usage::default());
+        for _ in 0..10_000 {
+            drop(WorkingBytes::new(Some(&usage), 0));
+        }
+        usage.memory_bytes();
+        assert!(usage.kept.lock().capacity() < 100);
+    }
 
     #[test]
     fn the_names_of_headers_count_as_memory() {
