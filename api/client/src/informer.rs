@@ -119,9 +119,11 @@ impl<K: Cached> Informer<K> {
         if self.term.token().is_cancelled() {
             return;
         }
-        for object in self.index().list() {
-            handler(&Delta::Applied { old: None, new: object });
-        }
+        catch_panic(&self.term, || {
+            for object in self.index().list() {
+                handler(&Delta::Applied { old: None, new: object });
+            }
+        });
         handlers.push((self.term.clone(), Box::new(move |delta| delta.into_iter().for_each(&handler))));
     }
 
@@ -302,12 +304,16 @@ fn report<K: Cached>(handlers: &[(Supervisor, Handler<K>)], delta: Delta<K>) {
     }
 }
 
-/// Calls the handlers. A panic ends only the term of the handler; other terms must not miss the change.
 fn call<K>(handlers: &[(Supervisor, Handler<K>)], delta: Option<&Delta<K>>) {
     for (term, handler) in handlers {
-        if catch_unwind(AssertUnwindSafe(|| handler(delta))).is_err() {
-            term.spawn(INFORMER, async { Err("a handler panicked") });
-        }
+        catch_panic(term, || handler(delta));
+    }
+}
+
+/// Runs a handler. A panic ends only its term: other terms must not miss the change, and the server must continue.
+fn catch_panic(term: &Supervisor, handler: impl FnOnce()) {
+    if catch_unwind(AssertUnwindSafe(handler)).is_err() {
+        term.spawn(INFORMER, async { Err("a handler panicked") });
     }
 }
 

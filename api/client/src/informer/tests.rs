@@ -320,6 +320,17 @@ async fn a_panic_of_a_handler_ends_only_its_own_term() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_panic_for_a_known_object_does_not_reach_the_task_that_adds_the_handler() {
+    let server = Server::new([vec![event("ADDED", "x", "u", 1), end_of_list(5)]]);
+    let term = Supervisor::new();
+    let informer = InformerFactory::new(server.client()).informer::<ConfigMap>(&term);
+    seen(&informer, 5).await;
+    informer.on_change(|_| panic!("the test panics on purpose"));
+    term.token().cancelled().await;
+    assert!(term.failure().is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn events_are_read_only_as_fast_as_the_handlers_process_them() {
     const EVENTS: u64 = 1000;
     let (read, server) = (Arc::new(AtomicUsize::new(0)), Server::default());
