@@ -105,6 +105,12 @@ impl Record {
         self.event.lock().annotations.entry(key.into()).or_insert(value);
     }
 
+    /// As [`Self::annotate`], but replaces an earlier value.
+    pub(crate) fn set_annotation(&self, key: &'static str, value: &str) {
+        self.event.lock().annotations.remove(key);
+        self.annotate(key, value);
+    }
+
     /// As [`Self::annotate`], for a key that a webhook has chosen. All keys of that webhook begin with `prefix`.
     pub(crate) fn annotate_for_webhook(&self, prefix: &str, key: String, mut value: String) {
         let (count, bytes) = {

@@ -1,7 +1,7 @@
 //! Checks that the user may perform the request. Health and version endpoints are open to all clients.
 
 use crate::auth::UserInfo;
-use crate::auth::authz::{Attributes, Authorizer};
+use crate::auth::authz::{Attributes, Authorizer, Decision};
 use crate::auth::user::ANONYMOUS;
 use crate::filters::request_info::RequestInfo;
 use crate::http::RequestContext;
@@ -58,6 +58,21 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
         None => authorizer.decide(&attributes).await,
     };
     metrics::authorization(decision.allowed);
+    conclude(cx, &attributes, decision)
+}
+
+/// Authorizes the GET of a node again, after it has read a pod that is not bound to it. That pod may have replaced the mirror pod for
+/// which the request was allowed.
+///
+/// # Errors
+/// 403, unless a role or a webhook allows the request.
+pub(crate) async fn check_foreign_pod(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), Status> {
+    let attributes = Attributes { is_foreign_pod: true, ..Attributes::of_request(&cx.user, &cx.info) };
+    conclude(cx, &attributes, authorizer.decide(&attributes).await)
+}
+
+/// Adds the decision to the audit event, and converts a denial to an error.
+fn conclude(cx: &RequestContext, attributes: &Attributes<'_>, decision: Decision) -> Result<(), Status> {
     annotate(cx, decision.allowed, &decision.reason);
     if decision.allowed {
         return Ok(());
@@ -68,11 +83,11 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
     Err(Status::not_authorized(&attributes.for_status(), &decision.reason))
 }
 
-/// Adds the decision to the audit event.
+/// Sets the decision in the audit event.
 fn annotate(cx: &RequestContext, is_allowed: bool, reason: &str) {
     if let Some(audit) = &cx.audit {
-        audit.annotate("authorization.k8s.io/decision", if is_allowed { "allow" } else { "forbid" });
-        audit.annotate("authorization.k8s.io/reason", reason);
+        audit.set_annotation("authorization.k8s.io/decision", if is_allowed { "allow" } else { "forbid" });
+        audit.set_annotation("authorization.k8s.io/reason", reason);
     }
 }
 

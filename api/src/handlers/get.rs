@@ -26,9 +26,9 @@ impl Call<'_> {
             let why = "a machine can only read the claims and local volumes of its own node";
             return Err(Status::forbidden(self.kind.resource(), self.name(), why));
         }
-        if self.is_pod_of_another_node(&stored) {
+        if self.is_foreign_pod(&stored) {
             // Boxed, because it would enlarge the futures of all requests.
-            Box::pin(self.authorize_again()).await?;
+            Box::pin(authorize::check_foreign_pod(self.registry().authorizer(), self.cx)).await?;
         }
         let stored = self.registry().show(&self.cx.user, self.kind, stored).await?;
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
@@ -45,18 +45,12 @@ impl Call<'_> {
         self.converted_object(StatusCode::OK, &Object::Stored(stored)).await
     }
 
-    /// True if a node reads a pod that is not bound to it. Its mirror pod of that name may have been replaced since the authorization.
-    fn is_pod_of_another_node(&self, stored: &Stored) -> bool {
+    /// True if a node reads a pod that is not bound to it.
+    fn is_foreign_pod(&self, stored: &Stored) -> bool {
         let is_other = |node| stored.field("spec.nodeName") != Some(node);
         self.cx.user.node_name().is_some_and(is_other)
             && self.kind.info.group.is_empty()
             && self.kind.info.resource == "pods"
-    }
-
-    /// Repeats the authorization with a cache that is at least as new as the object that was read.
-    async fn authorize_again(&self) -> Result<(), Status> {
-        self.kind.store()?.catch_up().await.map_err(|error| self.kind.status(&error, self.name()))?;
-        authorize::check(self.registry().authorizer(), self.cx).await
     }
 
     fn stored_scale(&self, stored: &Stored) -> Result<Response<Body>, Status> {

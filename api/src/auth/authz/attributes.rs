@@ -32,6 +32,8 @@ pub struct Attributes<'a> {
     pub field_selector: &'a str,
     /// The label selector, in the same way. Only webhooks read it.
     pub label_selector: &'a str,
+    /// True if the pod has been read, and is not bound to the node that asks. Only the Node authorizer reads it.
+    pub is_foreign_pod: bool,
 }
 
 impl<'a> Attributes<'a> {
@@ -51,6 +53,7 @@ impl<'a> Attributes<'a> {
             path: info.path(),
             field_selector: info.authorized_selector("fieldSelector"),
             label_selector: info.authorized_selector("labelSelector"),
+            is_foreign_pod: false,
         }
     }
 
@@ -71,6 +74,7 @@ impl<'a> Attributes<'a> {
             path: "",
             field_selector: "",
             label_selector: "",
+            is_foreign_pod: false,
         }
     }
 

@@ -239,6 +239,7 @@ impl NodeAuthorizer {
 
     fn pod(&self, node: &str, attributes: &Attributes<'_>) -> Outcome {
         match (attributes.subresource, attributes.verb) {
+            ("", "get") if attributes.is_foreign_pod => deny(unrelated(node)),
             ("", "get") => {
                 self.related(node, Kind::Pod, attributes).or_else(|_| self.related(node, Kind::MirrorPod, attributes))
             }

@@ -53,6 +53,7 @@ pub async fn access(authorizer: &Authorizer, caller: &UserInfo, user: &UserInfo,
         path: text(on, "path"),
         field_selector: &fields,
         label_selector: &labels,
+        is_foreign_pod: false,
     };
     let decision = authorizer.decide(&attributes).await;
     let mut status = json!({ "allowed": decision.allowed });

@@ -416,6 +416,16 @@ async fn a_node_may_get_only_its_own_certificate_requests() {
 }
 
 #[tokio::test]
+async fn a_cached_pod_does_not_let_its_node_get_a_pod_that_was_found_on_another_node() {
+    let cluster = Cluster::start();
+    cluster.create("db-3", "n1", json!({})).await;
+    let node = UserInfo::new("system:node:n1", ["system:nodes"]);
+    let get = Attributes::on_object(&node, "get", "", "pods", "db-3").in_namespace("a");
+    assert!(cluster.authorizer.decide(&get).await.allowed);
+    assert!(!cluster.authorizer.decide(&Attributes { is_foreign_pod: true, ..get }).await.allowed);
+}
+
+#[tokio::test]
 async fn a_mirror_pod_does_not_let_its_node_watch_other_pods_of_that_name() {
     let cluster = Cluster::start();
     let metadata = json!({"name": "db-3", "namespace": "a", "uid": "1", "annotations": {MIRROR_ANNOTATION: "1"}});
