@@ -60,7 +60,8 @@ impl ObjectChange {
 
     /// The work of [`Self::item_for`], as a number of conditions.
     pub(crate) fn match_cost(&self, predicate: &Predicate) -> usize {
-        let states = std::iter::once(self.object()).chain(self.previous());
+        let new = (self.natural.kind() != EventKind::Deleted).then(|| self.object());
+        let states = new.into_iter().chain(self.previous());
         predicate.conditions() + states.map(|state| predicate.indexing_cost(state)).sum::<usize>()
     }
 
