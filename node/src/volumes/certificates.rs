@@ -93,13 +93,15 @@ impl Certificates {
                 // This message stays if the time ends during the step.
                 source.failure = Some("timed out while requesting a certificate".to_owned());
                 source.failure = source.advance(requester, projection, now).await.err();
-                if let (Some(error), Some(_)) = (&source.failure, &source.issued) {
-                    let (namespace, pod) = (requester.namespace(), &requester.pod.metadata.name);
-                    tracing::warn!(namespace, pod, error, "failed to renew a pod's certificate; retrying");
-                }
             }
         };
         let _ = tokio::time::timeout(API_MAX, steps).await;
+        for renewal in self.sources.values().filter(|source| source.issued.is_some()) {
+            if let Some(error) = &renewal.failure {
+                let (namespace, pod) = (requester.namespace(), &requester.pod.metadata.name);
+                tracing::warn!(namespace, pod, error, "failed to renew a pod's certificate; retrying");
+            }
+        }
         let errors = self.sources.iter().filter_map(|((volume, _), source)| Some((volume.clone(), source.error()?)));
         errors.chain(excess).collect()
     }
@@ -162,7 +164,7 @@ impl Source {
         }
     }
 
-    /// The kubelet's events for this state. Unlike there, that of a late renewal has its cause.
+    /// The kubelet's events for this state. Unlike there, that of a late renewal has its cause, and the expiry is also reported after a rejection.
     fn warnings(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let mut warnings = Vec::new();
         if let Next::Rejected(rejection) = &self.next {
