@@ -102,7 +102,7 @@ impl Blocked {
         self.check_start(info, user, headers)
     }
 
-    /// A watch with initial events is also checked as a list, because informers use it as one. A later rule against lists does not end it.
+    /// Checks a new request against the rules. A watch with initial events also counts as a list, because informers use it as one.
     fn check_start(&self, info: &RequestInfo, user: &UserInfo, headers: &HeaderMap) -> Result<(), Status> {
         let is_list = info.verb() == Verb::Watch && info.query().wants_initial_events();
         let list = is_list.then(|| Target { verb: "list", ..target(info, user, headers) });

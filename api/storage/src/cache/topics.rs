@@ -62,7 +62,7 @@ pub(crate) struct Armed {
 /// First position of a log. It is not 0 because older changes can be added in front later.
 const FIRST_POSITION: u64 = 1 << 40;
 
-/// A topic releases memory when it has more than this many slots for each of its watchers or changes, and one more.
+/// A topic releases memory when it has more than about this many slots per watcher or change.
 const SLOTS_PER_ITEM_MAX: usize = 4;
 
 fn is_sparse(slots: usize, items: usize) -> bool {

@@ -96,7 +96,8 @@ impl<'a> Scalar<'a> {
     }
 }
 
-/// Removes the spare capacity of a text, because limits count only its length. The parser reserves 262 bytes for 5 on two lines.
+/// Removes the spare capacity of a text, because limits count only its length. The parser reserves 262 bytes for a short text that spans
+/// two lines.
 fn compact(text: Cow<'_, str>) -> String {
     let mut text = text.into_owned();
     text.shrink_to_fit();
