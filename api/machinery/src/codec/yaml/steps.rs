@@ -28,7 +28,7 @@ const RECORDED_STEPS_MAX: usize = 100_000;
 const REPEATED_STEPS_BASE: usize = 4_000;
 const REPEATED_STEPS_PER_BYTE: usize = 4;
 
-/// Maximum length of the text that all aliases together repeat; documents with more are rejected. No object of this length can be stored.
+/// Maximum length in JSON of the text that all aliases together repeat. No object of this length can be stored.
 const REPEATED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -195,11 +195,20 @@ impl<'a> Steps<'a> {
             return Err(invalid("document contains excessive aliasing"));
         }
         if let Parsed::Step(Step::Scalar(Scalar::Text(text))) = &self.recorded[at] {
-            self.repeated_bytes += text.len();
+            self.repeated_bytes += text.bytes().map(json_bytes).sum::<usize>();
         }
         if self.repeated_bytes > REPEATED_BYTES_MAX {
             return Err(DecodeError::TooLarge);
         }
         Ok(self.recorded[at].clone())
+    }
+}
+
+/// Length of one byte of a text in JSON.
+fn json_bytes(byte: u8) -> usize {
+    match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => "\\n".len(),
+        ..b' ' => "\\u0007".len(),
+        _ => 1,
     }
 }

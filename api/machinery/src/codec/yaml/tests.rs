@@ -112,6 +112,13 @@ fn values_anchors_and_repetitions_are_limited() {
 }
 
 #[test]
+fn repeated_text_counts_with_the_length_of_its_escapes_in_json() {
+    let repeated = |character: &str| format!("[&a \"{}\", {}]", character.repeat(2_000), "*a,".repeat(1_000));
+    value(&repeated("\\n"));
+    assert_eq!(error(&repeated("\\a")), DecodeError::TooLarge);
+}
+
+#[test]
 fn a_text_of_several_lines_keeps_no_spare_capacity() {
     let Value::Object(map) = value("? a\n  b c\n: d\n  e f\n") else { panic!("it is a map") };
     let Some((name, Value::String(text))) = map.into_iter().next() else { panic!("it has a text") };
