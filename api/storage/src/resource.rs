@@ -9,6 +9,8 @@ use std::borrow::Cow;
 use store_types::KeyRange;
 
 pub(crate) const ROOT: &str = "/registry/";
+/// Errors contain only this much of a name. One from a request body can have megabytes, and its escapes make it six times as long.
+const SHOWN_NAME_BYTES_MAX: usize = 2048;
 /// Initial capacity of a key; a longer one causes a reallocation.
 const KEY_BYTES_GUESS: usize = 96;
 
@@ -98,7 +100,7 @@ impl Resource {
     pub(crate) fn key(&self, namespace: Option<&str>, name: &str) -> Result<Bytes, StorageError> {
         check_segment(name).map_err(|problem| match problem {
             Segment::Missing => StorageError::BadRequest("Name parameter required.".into()),
-            Segment::Bad(detail) => StorageError::BadRequest(format!("Name parameter invalid: {name:?}: {detail}")),
+            Segment::Bad(detail) => invalid_parameter("Name", name, detail),
         })?;
         let mut key = self.namespace_prefix(namespace, true)?;
         key.push_str(name);
@@ -123,9 +125,7 @@ impl Resource {
             (true, Some(namespace)) => {
                 check_segment(namespace).map_err(|problem| match problem {
                     Segment::Missing => StorageError::BadRequest("Namespace parameter required.".into()),
-                    Segment::Bad(detail) => {
-                        StorageError::BadRequest(format!("Namespace parameter invalid: {namespace:?}: {detail}"))
-                    }
+                    Segment::Bad(detail) => invalid_parameter("Namespace", namespace, detail),
                 })?;
                 key.push_str(namespace);
                 key.push('/');
@@ -174,12 +174,23 @@ fn check_segment(segment: &str) -> Result<(), Segment> {
     }
 }
 
+fn invalid_parameter(parameter: &str, name: &str, detail: &str) -> StorageError {
+    let name = &name[..name.floor_char_boundary(SHOWN_NAME_BYTES_MAX)];
+    StorageError::BadRequest(format!("{parameter} parameter invalid: {name:?}: {detail}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn pods() -> Resource {
         Resource::new("", "v1", "pods", "Pod", true)
+    }
+
+    #[test]
+    fn the_error_for_an_invalid_name_has_only_its_beginning() {
+        let error = pods().key(Some("a"), &"\x7f/".repeat(1 << 20)).unwrap_err();
+        assert!(error.to_string().len() < 16 * 1024);
     }
 
     #[test]
