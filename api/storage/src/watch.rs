@@ -397,7 +397,12 @@ impl Watch {
         // Changes of other topics do not wake the watch, so its revision may have left the window. The client would then resume
         // from the store's history, and read the changes of all topics there.
         self.bookmark_due = false;
-        let _ = self.step_live(context, items);
+        // Changes are not delivered: a client can delay this poll for days by not reading, and may have lost its permission by then.
+        let (revision, mut late) = (self.revision, Vec::new());
+        let _ = self.step_live(context, &mut late);
+        if !late.is_empty() {
+            self.revision = revision;
+        }
         let wanted = self.timer.as_ref().is_some_and(|timer| timer.bookmarks());
         let in_state = matches!(self.state, State::Live(_) | State::History(_));
         if wanted && in_state && self.revision > 0 {

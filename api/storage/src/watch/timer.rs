@@ -46,7 +46,7 @@ impl Timer {
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Due {
         while let Poll::Ready(()) = Pin::new(&mut self.sleep).poll(context) {
             let sleep = self.sleep.inner_mut();
-            if self.end.is_some_and(|end| sleep.deadline() >= end) {
+            if self.end.is_some_and(|end| Instant::now() >= end) {
                 return Due::End;
             }
             sleep.reset(next(self.bookmarks, self.end));

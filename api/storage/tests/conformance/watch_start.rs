@@ -238,3 +238,21 @@ async fn the_last_bookmark_of_a_watch_covers_the_changes_of_other_nodes() {
     assert_eq!(next_text(&mut watch).await, format!("BOOKMARK @{other}"));
     assert!(watch.next().await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_is_read_after_its_timeout_delivers_no_further_changes() {
+    for bookmarks in [false, true] {
+        let fixture = Fixture::cached();
+        let first = fixture.create("a").await.resource_version();
+        let (start, timeout) = (WatchStart::From(first), Some(Duration::from_secs(120)));
+        let mut watch = fixture.watch_with(WatchOptions { bookmarks, timeout, start, ..Default::default() }).await;
+        tokio::time::sleep(Duration::from_secs(200)).await;
+        fixture.create("late").await;
+        // The clock advances only when the cache has the change.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if bookmarks {
+            assert_eq!(next_text(&mut watch).await, format!("BOOKMARK @{first}"));
+        }
+        assert!(watch.next().await.is_none(), "{bookmarks}");
+    }
+}
