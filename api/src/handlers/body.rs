@@ -33,6 +33,11 @@ impl Call<'_> {
         let _memory = self.registry().memory().reserve(self.cx.user.owner(), body_bytes)?;
         Box::pin(self.registry().wait_for_turn(&self.cx.user)).await;
         write_threads::mark_as_large();
+        self.return_to_thread().await
+    }
+
+    /// Waits for a thread if the write is large and has released its own.
+    pub(super) async fn return_to_thread(&self) -> Result<(), Status> {
         self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await
     }
 

@@ -30,6 +30,8 @@ const SECONDS_MAX: i64 = 1 << 32;
 /// Real lifetime of the default token of a pod, as in kube-apiserver, because many programs read it only once. It still ends with
 /// the pod, and the response has the requested expiry, so that the node renews it.
 const SECONDS_EXTENDED: i64 = 365 * 24 * 3600;
+/// Maximum length of all audiences of a token; kube-apiserver has no limit. This server accepts no token above 16 KiB.
+const AUDIENCES_BYTES_MAX: usize = 64 * 1024;
 
 impl Call<'_> {
     pub(super) async fn token(&self, body: RequestBody) -> Result<Response<Body>, Status> {
@@ -52,6 +54,7 @@ impl Call<'_> {
         check_account_uid(&request, name, account.uid())?;
         let requested = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
         check_seconds(requested)?;
+        check_audiences(&request)?;
         let tokens = &self.handlers.tokens;
         let audiences = audiences_of(&request, tokens.audiences());
         let now = Timestamp::now();
@@ -72,6 +75,8 @@ impl Call<'_> {
         if let Some(reference) = value::get(&request, &["spec", "boundObjectRef"]) {
             self.bind_token(&mut bound, reference, name).await?;
         }
+        // The response repeats the request.
+        self.return_to_thread().await?;
         let seconds = tokens.granted_seconds(requested);
         if seconds < requested {
             self.cx.warn(format!("requested expiration of {requested} seconds shortened to {seconds} seconds"));
@@ -182,6 +187,13 @@ fn check_account_uid(request: &Value, name: &str, account_uid: &str) -> Result<(
     let why =
         format!("the UID in the token request ({uid}) does not match the UID of the service account ({account_uid})");
     Err(Status::conflict(GroupResource { group: KIND.group, resource: KIND.kind }, name, why))
+}
+
+fn check_audiences(request: &Value) -> Result<(), Status> {
+    if value::encoded_bytes(&request["spec"]["audiences"]) <= AUDIENCES_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid(KIND, "", &Error::too_long(&Path::of(&["spec", "audiences"]), AUDIENCES_BYTES_MAX).into()))
 }
 
 fn check_seconds(seconds: i64) -> Result<(), Status> {

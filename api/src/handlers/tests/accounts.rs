@@ -97,6 +97,15 @@ async fn the_pod_in_a_token_request_of_a_node_counts_toward_the_memory_of_reques
 }
 
 #[tokio::test]
+async fn the_audiences_of_a_token_are_limited() {
+    let server = Server::start().await;
+    let request = |count| json!({"spec": {"audiences": vec!["a".repeat(1_000); count]}});
+    server.post(TOKEN, &request(60)).await.expect(201);
+    let message = "TokenRequest.authentication.k8s.io \"\" is invalid: spec.audiences: Too long: may not be more than 65536 bytes";
+    assert_eq!(server.post(TOKEN, &request(70)).await.rejection(), (422, "Invalid".into(), message.into()));
+}
+
+#[tokio::test]
 async fn a_token_request_has_the_uid_of_its_account_and_needs_no_version_of_its_bound_object() {
     let server = Server::start().await;
     let account = "/api/v1/namespaces/default/serviceaccounts/default";
