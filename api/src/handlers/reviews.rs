@@ -31,6 +31,8 @@ impl Call<'_> {
             return Err(Status::invalid(GroupKind { group: &self.kind.info.group, kind: "" }, "", &errors));
         }
         let status = self.evaluate(&object).await?;
+        // The response repeats the request.
+        self.return_to_thread().await?;
         object["status"] = status;
         let metadata = value::map_mut(&mut object, &["metadata"]);
         match self.kind.info.kind.as_str() {

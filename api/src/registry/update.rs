@@ -126,6 +126,9 @@ impl Registry {
                 if edit.refresh().await.map_err(fail)? {
                     continue;
                 }
+                drop(charges);
+                // The size limit of the store does not apply to this response.
+                self.write_threads.enter(cx.queue_owner()).await?;
                 let object = self.show_result(cx.user, kind, super::Object::Unstored(value), true).await?;
                 return Ok(Written { object, warnings, created: false });
             }

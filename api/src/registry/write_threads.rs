@@ -62,6 +62,11 @@ pub(crate) fn mark_as_large() {
     let _ = WRITE.try_with(|state| state.is_large.set(true));
 }
 
+#[cfg(test)]
+pub(crate) fn has_thread() -> bool {
+    WRITE.with(|state| state.has_thread.get())
+}
+
 pub(super) fn clear_mark() {
     let _ = WRITE.try_with(|state| state.is_large.set(false));
 }

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use state::Shared;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use store_mvcc::check;
 use store_types::command::{CommandResponse, Operation};
 use store_types::etcdserverpb as pb;
@@ -33,6 +34,7 @@ pub struct MemoryStore {
     expiry: Mutex<JoinSet<()>>,
     lost: Mutex<Option<LostResponse>>,
     unreadable: Mutex<Option<&'static str>>,
+    do_ranges_wait: AtomicBool,
 }
 
 /// A transaction whose caller must get [`Error::TIMEOUT`] instead of its response.
@@ -56,6 +58,7 @@ impl MemoryStore {
             expiry: Mutex::new(JoinSet::new()),
             lost: Mutex::default(),
             unreadable: Mutex::default(),
+            do_ranges_wait: AtomicBool::new(false),
         }
     }
 
@@ -68,6 +71,11 @@ impl MemoryStore {
     /// Makes ranges that begin with this prefix return [`Error::NO_LEADER`]. `None` ends that.
     pub fn fail_ranges(&self, prefix: Option<&'static str>) {
         *self.unreadable.lock() = prefix;
+    }
+
+    /// Makes all further ranges yield to other tasks, as those of a store with several members do.
+    pub fn delay_ranges(&self) {
+        self.do_ranges_wait.store(true, Ordering::Relaxed);
     }
 
     /// If [`Self::lose_reply`] selected this transaction, returns whether to apply it.
@@ -122,6 +130,9 @@ impl Store for MemoryStore {
         check::range(&request)?;
         if self.unreadable.lock().is_some_and(|prefix| request.key.starts_with(prefix.as_bytes())) {
             return Err(Error::NO_LEADER);
+        }
+        if self.do_ranges_wait.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
         }
         self.shared.range(&request)
     }

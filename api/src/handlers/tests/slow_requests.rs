@@ -7,6 +7,7 @@ use crate::handlers::pace::Pace;
 use crate::handlers::table::Rows;
 use crate::http::usage::Usage;
 use crate::http::{RequestBody, RequestContext};
+use crate::registry::write_threads;
 use ::http::{Method, Request};
 use api_machinery::partial::MetaVersion;
 use api_machinery::table::IncludeObject;
@@ -351,4 +352,32 @@ async fn a_watch_that_resumes_before_many_changes_waits_for_a_turn() {
     assert!(futures::poll!(&mut old).is_pending());
     drop(turn);
     old.await;
+}
+
+#[tokio::test]
+async fn the_response_of_a_large_write_that_stores_nothing_is_encoded_on_a_write_thread() {
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    server.post(accounts, &json!({"metadata": {"name": "a"}})).await.expect(201);
+    // With a cache, an update reads the store only after its validation.
+    server.get(accounts).await.expect(200);
+    store.delay_ranges();
+    let mut on_request_threads = Vec::new();
+    for (method, path, body) in [
+        (Method::POST, format!("{accounts}?dryRun=All"), "metadata: {name: b}"),
+        (Method::PUT, format!("{accounts}/a?dryRun=All"), "metadata: {name: a, labels: {b: c}}"),
+        (Method::POST, format!("{accounts}/a/token"), "spec: {}"),
+        (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews".to_owned(), "spec: {namespace: a}"),
+    ] {
+        let write = std::pin::pin!(async {
+            let reply = server.send(method, &path, &[("content-type", "application/yaml")], body).await;
+            assert!(reply.code < 300, "{path}: {}", reply.json());
+            write_threads::has_thread()
+        });
+        if !write_threads::run(tokio::time::Instant::now() + Duration::from_secs(600), write).await {
+            on_request_threads.push(path.clone());
+        }
+    }
+    assert_eq!(on_request_threads, [""; 0]);
 }
