@@ -368,6 +368,11 @@ fn valid_utf8(json: Vec<u8>) -> Vec<u8> {
     String::from_utf8(json).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()).into_bytes()
 }
 
+/// Approximate length of JSON after [`escape`].
+pub(super) fn escaped_bytes(json: &[u8]) -> usize {
+    json.len() + (r"\u003c".len() - 1) * memchr::memchr3_iter(b'<', b'>', b'&', json).count()
+}
+
 /// Escapes the characters that Go's encoder escapes for HTML. In JSON they occur only within strings. Also replaces line breaks,
 /// which occur only between tokens of an object that a client has sent.
 fn escape(json: Vec<u8>) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! The record of one request, from its arrival to the end of its response.
 
-use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, UNAUTHENTICATED_BYTES_MAX};
+use super::event::{ANNOTATION_BYTES_MAX, Event, Stage, UNAUTHENTICATED_BYTES_MAX, escaped_bytes};
 use super::objects::{self, Collected, OBJECT_BYTES_MAX};
 use super::policy::{Level, Settings};
 use super::{Audit, Format, Mode, managed_fields};
@@ -151,12 +151,18 @@ impl Record {
         if self.has_objects() { self.request_json(json()) } else { Ok(()) }
     }
 
+    /// Length of the request's object in the event.
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.event.lock().request_object.as_ref().map_or(0, Bytes::len)
+    }
+
     fn request_json(&self, json: Bytes) -> Result<(), Status> {
-        if json.len() > OBJECT_BYTES_MAX {
+        let bytes = escaped_bytes(&json);
+        if bytes > OBJECT_BYTES_MAX {
             return Err(Status::request_entity_too_large("the object is too large for the audit log"));
         }
         let mut event = self.event.lock();
-        let memory = self.audit.requests.reserve(event.user.owner(), json.len())?;
+        let memory = self.audit.requests.reserve(event.user.owner(), bytes)?;
         *self.memory.lock() = Some(memory);
         event.request_object = Some(json);
         Ok(())
@@ -208,8 +214,8 @@ impl Record {
         if self.is_left_to_task.load(Relaxed) { response } else { self.complete(is_long_running, response).await }
     }
 
-    /// Records the response of a write, which counts as memory of the connection until the event is written. Waits for `turn`, unless
-    /// the body is too long to record.
+    /// Records the response of a write, which counts as memory of the connection until the event is written. Waits for `turn`
+    /// before the event is encoded.
     pub(crate) async fn complete_write(
         self: Arc<Self>,
         response: Response<Body>,
@@ -225,7 +231,11 @@ impl Record {
         if self.settings.level == Level::RequestResponse {
             self.annotate(TRUNCATED, "true");
         }
-        let mut writing = pin!(self.complete(false, respond::text(response.status(), "")));
+        let empty = respond::text(response.status(), "");
+        let mut writing = pin!(async {
+            turn.await;
+            self.complete(false, empty).await
+        });
         if unless_closed(connection.map(Arc::as_ref), &mut writing).await.is_some() {
             return response;
         }

@@ -263,9 +263,9 @@ impl App {
         Ok(compress::apply(gzip, verb, response, &self.compressor, &user))
     }
 
-    /// Waits for a turn if a response is long. It may be parsed for its event, even if the handler has only copied it.
-    async fn wait_to_audit(&self, user: &UserInfo, response_bytes: usize) {
-        if response_bytes > BRIEF_OBJECT_BYTES_MAX {
+    /// Waits for a turn if the objects of an event are long. A response may be parsed for it, even if the handler has only copied it.
+    async fn wait_to_audit(&self, user: &UserInfo, bytes: usize) {
+        if bytes > BRIEF_OBJECT_BYTES_MAX {
             // Boxed, because it would enlarge the futures of all requests.
             Box::pin(self.registry.wait_for_turn(user)).await;
         }
@@ -389,7 +389,7 @@ impl App {
             let mut response = contain::read(None, write_threads::run(end, pin!(app.authorized(&cx, request)))).await;
             if let Some(audit) = &cx.audit {
                 let bytes = response.body().whole().map_or(0, |body| body.len());
-                let turn = app.wait_to_audit(&cx.user, bytes);
+                let turn = app.wait_to_audit(&cx.user, audit.request_bytes() + bytes);
                 response = Box::pin(Arc::clone(audit).complete_write(response, cx.connection.as_ref(), turn)).await;
             }
             // After the event is written, so that a slow disk cannot collect events of clients that have disconnected.

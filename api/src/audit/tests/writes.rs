@@ -25,3 +25,13 @@ async fn the_response_of_a_write_counts_as_memory_and_a_long_one_is_freed_when_i
         assert_eq!(event["annotations"]["audit.k8s.io/truncated"] == "true", is_long);
     }
 }
+
+#[tokio::test]
+async fn the_object_of_a_request_counts_with_its_escapes_for_html() {
+    let fixture = Fixture::new(Mode::Batch);
+    let add = |character: &str| {
+        fixture.record().request_options(|| serde_json::json!({"a": character.repeat(OBJECT_BYTES_MAX / 5)}))
+    };
+    assert_eq!(add("x"), Ok(()));
+    assert_eq!(add("<").map_err(|status| status.code), Err(413));
+}
