@@ -24,8 +24,8 @@ pub fn cut(text: &mut String, bytes_max: usize) {
     }
 }
 
-/// Quotes a part of a message like [`crate::gotext::quote`], and cuts it to [`PART_BYTES_MAX`].
-pub(crate) fn quote(text: &str) -> String {
+/// Quotes a part of a message like [`crate::gotext::quote`], and cuts it to 256 KiB.
+pub fn quote(text: &str) -> String {
     let mut quoted = crate::gotext::quote(&text[..text.floor_char_boundary(PART_BYTES_MAX)]);
     cut(&mut quoted, PART_BYTES_MAX);
     quoted

@@ -30,7 +30,7 @@ const SECONDS_MAX: i64 = 1 << 32;
 /// Real lifetime of the default token of a pod, as in kube-apiserver, because many programs read it only once. It still ends with
 /// the pod, and the response has the requested expiry, so that the node renews it.
 const SECONDS_EXTENDED: i64 = 365 * 24 * 3600;
-/// Maximum length of all audiences of a token; kube-apiserver has no limit. This server accepts no token above 16 KiB.
+/// Maximum length of all audiences of a token; kube-apiserver has no limit. Only other services can accept a token above 16 KiB.
 const AUDIENCES_BYTES_MAX: usize = 64 * 1024;
 
 impl Call<'_> {
@@ -39,6 +39,7 @@ impl Call<'_> {
         let mut request = self.object_body(body, options.field_validation).await?;
         let (name, namespace) = (self.name(), self.namespace());
         check_place(&request, name, namespace)?;
+        check_audiences(&request)?;
         let cx = self.registry_cx(options.dry_run);
         admission::check_token(self.registry(), &cx, name, &request).await?;
         admission::check_namespace(self.registry(), self.kind, &cx, name).await?;
@@ -48,13 +49,13 @@ impl Call<'_> {
             value::set(&mut request, &["metadata", "namespace"], namespace);
             value::set_default(&mut request, &["spec", "expirationSeconds"], SECONDS_DEFAULT);
             dynamic.mutate(&mut request).await?;
+            check_audiences(&request)?;
             admission::check_token(self.registry(), &cx, name, &request).await?;
         }
         let account = self.look_up("serviceaccounts", name).await?;
         check_account_uid(&request, name, account.uid())?;
         let requested = value::i64_at(&request, &["spec", "expirationSeconds"]).unwrap_or(SECONDS_DEFAULT);
         check_seconds(requested)?;
-        check_audiences(&request)?;
         let tokens = &self.handlers.tokens;
         let audiences = audiences_of(&request, tokens.audiences());
         let now = Timestamp::now();
