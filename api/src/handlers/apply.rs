@@ -66,7 +66,7 @@ impl Call<'_> {
                 registry.apply(kind, &cx, name, applied, may_create).await?
             }
         };
-        self.written(&written)
+        self.written(&written).await
     }
 
     /// Decodes a configuration. Most clients send JSON, which is a subset of YAML but is decoded faster.

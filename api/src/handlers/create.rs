@@ -22,7 +22,7 @@ impl Call<'_> {
             self.check_form(&mut object, None)?;
             let cx = self.registry_cx(options.dry_run);
             let written = self.registry().create(self.kind, &cx, object).await?;
-            self.written(&written)
+            self.written(&written).await
         });
         create.instrument(tracing::debug_span!("verb")).await
     }

@@ -65,7 +65,7 @@ impl Call<'_> {
             "" => registry.update(kind, &cx, name, Part::Main, change).await?,
             _ => registry.update(kind, &cx, name, Part::Status, change).await?,
         };
-        self.written(&written)
+        self.written(&written).await
     }
 }
 

@@ -18,10 +18,14 @@ const JSON_PER_TEXT_MAX: usize = 4;
 
 impl Call<'_> {
     /// The response to a create or an update, with its warnings.
-    pub(super) fn written(&self, written: &Written) -> Result<Response<Body>, Status> {
+    pub(super) async fn written(&self, written: &Written) -> Result<Response<Body>, Status> {
         written.warnings.iter().for_each(|text| self.cx.warn(text.as_str()));
         let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
-        self.object(code, &written.object)
+        match &written.object {
+            stored @ Object::Stored(_) => self.converted_object(code, stored).await,
+            // The registry has returned to a write thread if this one can be large.
+            unstored @ Object::Unstored(_) => self.object(code, unstored),
+        }
     }
 
     /// True if the response is more than the stored JSON or its protobuf form.
@@ -29,7 +33,7 @@ impl Call<'_> {
         output.view != View::Object || output.encoding == Encoding::Yaml || self.is_pretty()
     }
 
-    /// As [`Self::object`], in the slow lane if necessary. Creates and updates need no lane, because write threads limit them.
+    /// As [`Self::object`], in the slow lane if necessary.
     pub(super) async fn converted_object(&self, code: StatusCode, object: &Object) -> Result<Response<Body>, Status> {
         if !self.is_converted(self.output()?) {
             return self.object(code, object);

@@ -62,6 +62,8 @@ impl Call<'_> {
                 "" => Err(Status::bad_request("no namespace on request")),
                 namespace => {
                     self.registry().wait_for_turn(&self.cx.user).await;
+                    // Before the rules are collected, because their memory is not counted.
+                    self.return_to_thread().await?;
                     Ok(review::rules(authorizer, &self.cx.user, namespace))
                 }
             },

@@ -27,7 +27,7 @@ impl Call<'_> {
             "" => self.update_or_create(&cx, &wanted).await?,
             _ => self.registry().update(self.kind, &cx, self.name(), Part::Status, |_| Ok(wanted.clone())).await?,
         };
-        self.written(&written)
+        self.written(&written).await
     }
 
     /// Updates the object, or creates it if there is none and the kind allows this.
@@ -97,6 +97,6 @@ impl Call<'_> {
             return Err(self.kind.invalid(self.name(), &errors));
         }
         let cx = self.registry_cx(options.dry_run);
-        self.written(&self.registry().finalize(self.kind, &cx, self.name(), &wanted).await?)
+        self.written(&self.registry().finalize(self.kind, &cx, self.name(), &wanted).await?).await
     }
 }

@@ -133,11 +133,7 @@ impl Registry {
         finish_claims(claims, outcome).await;
         let stored = stored.map_err(|failure| failure.status)?;
         kind.wait_for_admission_cache(&stored).await;
-        if cx.dry_run {
-            // The size limit of the store does not apply to this response.
-            self.write_threads.enter(cx.queue_owner()).await?;
-        }
-        Ok(Written { warnings, object: self.show_result(cx.user, kind, stored.object, cx.dry_run).await?, ..stored })
+        Ok(Written { warnings, object: self.response_object(kind, cx, stored.object).await?, ..stored })
     }
 
     /// Claims what a new object needs, and validates it. Also returns the warnings for the client.

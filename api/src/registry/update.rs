@@ -127,9 +127,7 @@ impl Registry {
                     continue;
                 }
                 drop(charges);
-                // The size limit of the store does not apply to this response.
-                self.write_threads.enter(cx.queue_owner()).await?;
-                let object = self.show_result(cx.user, kind, super::Object::Unstored(value), true).await?;
+                let object = self.response_object(kind, cx, super::Object::Unstored(value)).await?;
                 return Ok(Written { object, warnings, created: false });
             }
             if !has_owners {
@@ -156,7 +154,7 @@ impl Registry {
                     kind.wait_for_admission_cache(&written).await;
                     return Ok(Written {
                         warnings,
-                        object: self.show_result(cx.user, kind, written.object, false).await?,
+                        object: self.response_object(kind, cx, written.object).await?,
                         ..written
                     });
                 }
@@ -166,6 +164,26 @@ impl Registry {
                 Err(error) => return Err(fail(error)),
             }
         }
+    }
+
+    /// The object for the response to a write. One that is not stored can exceed the store's size limit, so the write then returns
+    /// to its thread to encode it.
+    pub(super) async fn response_object(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        object: super::Object,
+    ) -> Result<super::Object, Status> {
+        // The dry run of a custom object also converts it.
+        if cx.dry_run {
+            self.write_threads.enter(cx.queue_owner()).await?;
+        }
+        let object = self.show_result(cx.user, kind, object, cx.dry_run).await?;
+        if matches!(object, super::Object::Unstored(_)) {
+            // At the deadline, the client has got 504 anyway. An error would hide a deletion from the audit log.
+            let _ = self.write_threads.enter(cx.queue_owner()).await;
+        }
+        Ok(object)
     }
 
     /// The change that stores an object.
@@ -189,8 +207,11 @@ impl Registry {
     pub(super) async fn after_delete(&self, kind: &Kind, last: &api_storage::Stored) {
         if let (Some(hooks), Ok(object)) = (kind.strategy.hooks(), last.decode()) {
             // The object is gone, so the writes that clean up must not fail for lack of a thread.
-            write_threads::clear_mark();
+            let was_large = write_threads::clear_mark();
             hooks.after_delete(self, object).await;
+            if was_large {
+                write_threads::mark_as_large();
+            }
         }
     }
 
@@ -367,7 +388,7 @@ fn check_revision(kind: &Kind, name: &str, new: &mut Value, old: &Value) -> Resu
         meta::set_resource_version(new, &revision);
     } else if revision != meta::resource_version(old) {
         if !revision.bytes().all(|byte| byte.is_ascii_digit()) {
-            let why = format!("strconv.ParseUint: parsing {}: invalid syntax", api_machinery::gotext::quote(revision));
+            let why = format!("strconv.ParseUint: parsing {}: invalid syntax", api_machinery::message::quote(revision));
             return Err(Status::failure(500, "", why));
         }
         return Err(Status::conflict_modified(kind.resource(), name));

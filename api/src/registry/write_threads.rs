@@ -67,8 +67,9 @@ pub(crate) fn has_thread() -> bool {
     WRITE.with(|state| state.has_thread.get())
 }
 
-pub(super) fn clear_mark() {
-    let _ = WRITE.try_with(|state| state.is_large.set(false));
+/// Returns true if the write was marked.
+pub(super) fn clear_mark() -> bool {
+    WRITE.try_with(|state| state.is_large.replace(false)).unwrap_or(false)
 }
 
 impl Default for WriteThreads {

@@ -257,6 +257,19 @@ async fn only_very_large_objects_are_converted_in_the_slow_lane() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_response_of_a_stored_write_is_converted_in_the_slow_lane() {
+    let (server, path) = (Server::start().await, format!("{MAPS}/a"));
+    server.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"k": "x".repeat(300_000)}})).await.expect(201);
+    let _slots = server.handlers.registry().lane().fill();
+    for (accept, waits) in [("application/json", false), ("application/yaml", true)] {
+        let headers = [("accept", accept), ("content-type", "application/merge-patch+json")];
+        let patch = server.send(Method::PATCH, &path, &headers, json!({"data": {"accept": accept}}).to_string());
+        assert_eq!(tokio::time::timeout(Duration::from_secs(1), patch).await.is_err(), waits, "{accept}");
+        assert_eq!(server.get(&path).await.expect(200)["data"]["accept"], accept);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_result_of_a_deletion_counts_for_the_memory_while_it_waits_for_the_lane() {
     let (server, path) = (Server::start().await, "/apis/apps/v1/namespaces/default/deployments");
     let mut object = super::deployment("large");
@@ -360,6 +373,12 @@ async fn the_response_of_a_large_write_that_stores_nothing_is_encoded_on_a_write
     let server = Server::on(Arc::clone(&store), |registry| registry).await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     server.post(accounts, &json!({"metadata": {"name": "a"}})).await.expect(201);
+    // The cleanup after the deletion of a Service is a further write.
+    let service = "/api/v1/namespaces/default/services/a";
+    let finalized =
+        json!({"metadata": {"name": "a", "finalizers": ["example.com/a"]}, "spec": {"ports": [{"port": 80}]}});
+    server.post("/api/v1/namespaces/default/services", &finalized).await.expect(201);
+    server.delete(service).await.expect(200);
     // With a cache, an update reads the store only after its validation.
     server.get(accounts).await.expect(200);
     store.delay_ranges();
@@ -367,6 +386,7 @@ async fn the_response_of_a_large_write_that_stores_nothing_is_encoded_on_a_write
     for (method, path, body) in [
         (Method::POST, format!("{accounts}?dryRun=All"), "metadata: {name: b}"),
         (Method::PUT, format!("{accounts}/a?dryRun=All"), "metadata: {name: a, labels: {b: c}}"),
+        (Method::PUT, service.to_owned(), "{metadata: {name: a}, spec: {ports: [{port: 80}]}}"),
         (Method::POST, format!("{accounts}/a/token"), "spec: {}"),
         (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews".to_owned(), "spec: {namespace: a}"),
     ] {
