@@ -164,7 +164,8 @@ impl Source {
         }
     }
 
-    /// The kubelet's events for this state. Unlike there, that of a late renewal has its cause, and the expiry is also reported after a rejection.
+    /// The kubelet's events for this state. Unlike in the kubelet, the event for a late renewal includes the cause,
+    /// and the expiry is also reported after a rejection.
     fn warnings(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let mut warnings = Vec::new();
         if let Next::Rejected(rejection) = &self.next {

@@ -34,7 +34,7 @@ pub struct MemoryStore {
     expiry: Mutex<JoinSet<()>>,
     lost: Mutex<Option<LostResponse>>,
     unreadable: Mutex<Option<&'static str>>,
-    do_ranges_wait: AtomicBool,
+    delays_ranges: AtomicBool,
 }
 
 /// A transaction whose caller must get [`Error::TIMEOUT`] instead of its response.
@@ -58,7 +58,7 @@ impl MemoryStore {
             expiry: Mutex::new(JoinSet::new()),
             lost: Mutex::default(),
             unreadable: Mutex::default(),
-            do_ranges_wait: AtomicBool::new(false),
+            delays_ranges: AtomicBool::new(false),
         }
     }
 
@@ -75,7 +75,7 @@ impl MemoryStore {
 
     /// Makes all further ranges yield to other tasks, as those of a store with several members do.
     pub fn delay_ranges(&self) {
-        self.do_ranges_wait.store(true, Ordering::Relaxed);
+        self.delays_ranges.store(true, Ordering::Relaxed);
     }
 
     /// If [`Self::lose_reply`] selected this transaction, returns whether to apply it.
@@ -131,7 +131,7 @@ impl Store for MemoryStore {
         if self.unreadable.lock().is_some_and(|prefix| request.key.starts_with(prefix.as_bytes())) {
             return Err(Error::NO_LEADER);
         }
-        if self.do_ranges_wait.load(Ordering::Relaxed) {
+        if self.delays_ranges.load(Ordering::Relaxed) {
             tokio::task::yield_now().await;
         }
         self.shared.range(&request)

@@ -195,20 +195,11 @@ impl<'a> Steps<'a> {
             return Err(invalid("document contains excessive aliasing"));
         }
         if let Parsed::Step(Step::Scalar(Scalar::Text(text))) = &self.recorded[at] {
-            self.repeated_bytes += text.bytes().map(json_bytes).sum::<usize>();
+            self.repeated_bytes += crate::message::json_bytes(text);
         }
         if self.repeated_bytes > REPEATED_BYTES_MAX {
             return Err(DecodeError::TooLarge);
         }
         Ok(self.recorded[at].clone())
-    }
-}
-
-/// Length of one byte of a text in JSON.
-fn json_bytes(byte: u8) -> usize {
-    match byte {
-        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => "\\n".len(),
-        ..b' ' => "\\u0007".len(),
-        _ => 1,
     }
 }
