@@ -3,7 +3,7 @@
 use super::negotiate::{Encoding, Output, View};
 use super::{Call, partial, pieces, pretty, protobuf};
 use crate::http::{Body, respond};
-use crate::registry::{Object, Written};
+use crate::registry::{Object, Written, write_threads};
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::codec;
@@ -22,9 +22,14 @@ impl Call<'_> {
         written.warnings.iter().for_each(|text| self.cx.warn(text.as_str()));
         let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
         match &written.object {
-            stored @ Object::Stored(_) => self.converted_object(code, stored).await,
-            // The registry has returned to a write thread if this one can be large.
-            unstored @ Object::Unstored(_) => self.object(code, unstored),
+            stored @ Object::Stored(_) if self.is_converted(self.output()?) => {
+                // Boxed, because it would enlarge the futures of all writes.
+                let response = Box::pin(write_threads::while_client_waits(self.converted_object(code, stored))).await;
+                // The audit log must still report a success.
+                response.unwrap_or_else(|| Ok(respond::text(code, "")))
+            }
+            // For a large object that is not stored, the registry has returned to a write thread.
+            object => self.object(code, object),
         }
     }
 

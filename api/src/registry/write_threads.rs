@@ -22,6 +22,8 @@ use tokio::time::{Instant, timeout_at};
 const OWNER_THREADS_MAX: usize = 2;
 /// All owners together have one thread per core, but at least this many. Each can need temporary memory that no limit counts.
 const THREADS_MIN: usize = 4 * OWNER_THREADS_MAX;
+/// Time after the deadline of a write within which its client gets 504.
+const TIMEOUT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static WRITE: State;
@@ -67,9 +69,20 @@ pub(crate) fn has_thread() -> bool {
     WRITE.with(|state| state.has_thread.get())
 }
 
-/// Returns true if the write was marked.
-pub(super) fn clear_mark() -> bool {
-    WRITE.try_with(|state| state.is_large.replace(false)).unwrap_or(false)
+pub(super) fn is_large() -> bool {
+    WRITE.try_with(|state| state.is_large.get()).unwrap_or(false)
+}
+
+pub(super) fn clear_mark() {
+    let _ = WRITE.try_with(|state| state.is_large.set(false));
+}
+
+/// Runs `work` until the client of the write has got 504. Outside of [`run`], there is no limit.
+pub(crate) async fn while_client_waits<T>(work: impl Future<Output = T>) -> Option<T> {
+    match WRITE.try_with(|state| state.end) {
+        Ok(end) => timeout_at(end + TIMEOUT_DELAY_MAX, work).await.ok(),
+        Err(_) => Some(work.await),
+    }
 }
 
 impl Default for WriteThreads {

@@ -267,6 +267,13 @@ async fn the_response_of_a_stored_write_is_converted_in_the_slow_lane() {
         assert_eq!(tokio::time::timeout(Duration::from_secs(1), patch).await.is_err(), waits, "{accept}");
         assert_eq!(server.get(&path).await.expect(200)["data"]["accept"], accept);
     }
+
+    // After its deadline, a write leaves the queue. It still has its result for the audit log.
+    let headers = [("accept", "application/yaml"), ("content-type", "application/merge-patch+json")];
+    let patch = std::pin::pin!(server.send(Method::PATCH, &path, &headers, r#"{"data": {"b": "c"}}"#));
+    let write = write_threads::run(tokio::time::Instant::now() + Duration::from_secs(60), patch);
+    let reply = tokio::time::timeout(Duration::from_secs(120), write).await.expect("the write ends");
+    assert_eq!((reply.code, reply.bytes.len()), (200, 0));
 }
 
 #[tokio::test(start_paused = true)]
