@@ -31,7 +31,7 @@ impl Call<'_> {
             return Err(Status::invalid(GroupKind { group: &self.kind.info.group, kind: "" }, "", &errors));
         }
         let status = self.evaluate(&object).await?;
-        // The response repeats the request.
+        // The response contains the whole request, so it can take long to encode.
         self.return_to_thread().await?;
         object["status"] = status;
         let metadata = value::map_mut(&mut object, &["metadata"]);

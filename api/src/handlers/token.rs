@@ -76,7 +76,7 @@ impl Call<'_> {
         if let Some(reference) = value::get(&request, &["spec", "boundObjectRef"]) {
             self.bind_token(&mut bound, reference, name).await?;
         }
-        // The response repeats the request.
+        // The response contains the whole request, so it can take long to encode.
         self.return_to_thread().await?;
         let seconds = tokens.granted_seconds(requested);
         if seconds < requested {

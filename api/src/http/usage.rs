@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Unused slots for the memory of responses that an idle connection can keep.
+/// Spare capacity of `Usage::kept` that a connection without responses can keep.
 const IDLE_KEPT_SLOTS_MAX: usize = 16;
 /// rustls buffers this much of an incomplete message, such as a key update.
 const ENCRYPTED_BYTES_MAX: usize = 64 * 1024;

@@ -174,7 +174,7 @@ impl Registry {
         cx: &Cx<'_>,
         object: super::Object,
     ) -> Result<super::Object, Status> {
-        // The dry run of a custom object also converts it.
+        // For a dry run of a custom object, `show_result` converts it, which needs the thread, too.
         if cx.dry_run {
             self.write_threads.enter(cx.queue_owner()).await?;
         }
