@@ -161,6 +161,8 @@ async fn a_failed_request_does_not_stop_the_other_sources() {
     let errors = Syncs::default().run_with(&without_account, 3, 0).await.errors;
     assert_eq!((without_account.reads(), errors.len()), (3, 3));
     assert!(errors[0].starts_with("failed to get the service account"), "{errors:?}");
+    let early = Syncs::with_certificate().await.run_with(&without_account, 1, 5).await;
+    assert!(early.errors.is_empty() && early.events.is_empty(), "it is not overdue");
     let renewal = Syncs::with_certificate().await.run_with(&without_account, 1, 16).await;
     assert!(renewal.errors.is_empty(), "the volume keeps the old certificate");
     assert!(renewal.events[0].contains("overdue: failed to get the service account"), "{:?}", renewal.events);
