@@ -14,6 +14,9 @@ impl Kind<'_> {
         let mut owned = owned.with_named_parents();
         // The name has no owner, and must outlast the last label or finalizer that has one.
         owned.add(self.path(&["metadata"]));
+        // Admission needs `apiVersion` and `kind`. Only forged `managedFields` can list them.
+        owned.add(self.path(&["apiVersion"]));
+        owned.add(self.path(&["kind"]));
         let mut abandoned = last.clone();
         abandoned.subtract(&owned);
         if abandoned.is_empty() {

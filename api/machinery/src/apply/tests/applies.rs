@@ -190,3 +190,14 @@ fn new_items_before_an_item_with_a_long_key_are_merged_at_once() {
     object.apply("one", with_owners(0)).apply("one", with_owners(40_000));
     assert!(without_owners(object.live()) == with_owners(40_000));
 }
+
+#[test]
+fn a_forged_owner_cannot_remove_the_kind_and_version() {
+    let (mut object, plain) = (Object::config_map(), map(&json!({"a": "1"})));
+    let mut forged = plain.clone();
+    forged["metadata"]["managedFields"] = json!([{"manager": "one", "operation": "Apply", "apiVersion": "v1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:apiVersion": {}, "f:kind": {}}}]);
+    object.live = Some(forged);
+    object.apply("one", plain.clone());
+    assert_eq!(without_owners(object.live()), plain);
+}
