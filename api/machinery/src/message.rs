@@ -1,4 +1,4 @@
-//! Limits the texts of error messages and audit events. Lengths are those in JSON, where a control character takes six bytes.
+//! Limits the texts of error messages and audit events. Lengths are those in JSON, where most control characters take six bytes.
 
 use std::fmt::{self, Display, Write};
 
@@ -37,7 +37,7 @@ pub(crate) fn json_bytes(text: &str) -> usize {
 
 fn char_bytes(character: char) -> usize {
     match character {
-        '"' | '\\' | '\n' => 2,
+        '"' | '\\' | '\n' | '\r' | '\t' => 2,
         _ if character < ' ' => 6,
         _ => character.len_utf8(),
     }
@@ -67,6 +67,7 @@ mod tests {
     fn a_text_is_cut_at_its_length_in_json() {
         assert_eq!(shortened("aé\"", 5), "aé\"");
         assert_eq!(shortened("aé\"", 4), "aé...TRUNCATED");
+        assert_eq!(shortened("\t\r\n", 6), "\t\r\n");
         assert_eq!(shortened("aé", 2), "a...TRUNCATED");
         assert_eq!(shortened("\u{1}\u{1}", 11), "\u{1}...TRUNCATED");
         assert_eq!(shortened(serde_json::json!([1, 2, 3]), 4), "[1,2...TRUNCATED");
