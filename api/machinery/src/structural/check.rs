@@ -330,7 +330,7 @@ impl Checker<'_> {
             &At::Field(&At::Root, &path),
             &pruned,
             None,
-            &mut self.limits.steps,
+            super::validate::Walk::new(&mut self.limits.steps),
             &self.limits.budget,
         ));
     }

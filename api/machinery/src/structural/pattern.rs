@@ -83,6 +83,10 @@ impl Patterns {
 }
 
 impl Pattern {
+    pub(super) fn is_compiled(&self) -> bool {
+        self.compiled.get().is_some()
+    }
+
     pub(super) fn regex(&self) -> Result<&GoRegex, &String> {
         let last_line = |error: regex::Error| error.to_string().lines().last().unwrap_or_default().to_owned();
         self.compiled.get_or_init(|| self.compile().map_err(last_line)).as_ref()

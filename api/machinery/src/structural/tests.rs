@@ -286,7 +286,20 @@ fn a_search_for_a_long_repetition_is_not_brief() {
     let object = json!({"f": "a".repeat(1000)});
     for (pattern, is_brief) in [("^a{1,1000}$", true), ("b{1000}", false)] {
         let root = Node::root(&with_field(&format!("{{type: string, pattern: '{pattern}'}}")));
+        // Compiles the pattern.
+        root.validate(&object, None);
         assert_eq!(root.validate_briefly(Scope::Object, &object, None).is_some(), is_brief, "{pattern}");
+    }
+}
+
+#[test]
+fn the_first_use_of_a_pattern_is_not_brief() {
+    for schema in ["{type: string, pattern: a}", "{type: string, anyOf: [{pattern: a}, {maxLength: 5}]}"] {
+        let (root, object) = (Node::root(&with_field(schema)), json!({"f": "a"}));
+        assert!(root.validate_briefly(Scope::Object, &json!({}), None).is_some());
+        assert!(root.validate_briefly(Scope::Object, &object, None).is_none(), "{schema}");
+        assert!(root.validate(&object, None).is_empty());
+        assert!(root.validate_briefly(Scope::Object, &object, None).is_some(), "{schema}");
     }
 }
 

@@ -32,18 +32,20 @@ pub enum Scope {
 impl Node {
     /// Validates a pruned and defaulted value. `old` is `None` for a create.
     pub fn validate(&self, value: &Value, old: Option<&Value>) -> ErrorList {
-        self.validate_at(Scope::Object, &At::Root, value, old, &mut 0, &rules::budget())
+        self.validate_at(Scope::Object, &At::Root, value, old, Walk::new(&mut 0), &rules::budget())
     }
 
     /// Validates an object after an update of its subresource `status`.
     pub fn validate_status(&self, value: &Value, old: &Value) -> ErrorList {
-        self.validate_at(Scope::Status, &At::Root, value, Some(old), &mut 0, &rules::budget())
+        self.validate_at(Scope::Status, &At::Root, value, Some(old), Walk::new(&mut 0), &rules::budget())
     }
 
-    /// As [`Self::validate`] or [`Self::validate_status`], but returns `None` as soon as it has taken a few milliseconds.
+    /// As [`Self::validate`] or [`Self::validate_status`], but returns `None` as soon as it has taken a few milliseconds, or needs a
+    /// pattern that has not been compiled yet.
     pub fn validate_briefly(&self, scope: Scope, value: &Value, old: Option<&Value>) -> Option<ErrorList> {
         let (mut steps, budget) = (STEPS_MAX - BRIEF_STEPS_MAX, Budget::new(BRIEF_COST_MAX));
-        let errors = self.validate_at(scope, &At::Root, value, old, &mut steps, &budget);
+        let walk = Walk { is_brief: true, ..Walk::new(&mut steps) };
+        let errors = self.validate_at(scope, &At::Root, value, old, walk, &budget);
         (steps <= STEPS_MAX && !budget.is_exhausted()).then_some(errors)
     }
 
@@ -53,16 +55,15 @@ impl Node {
         at: &At<'_>,
         value: &Value,
         old: Option<&Value>,
-        steps: &mut usize,
+        mut walk: Walk<'_>,
         budget: &Budget,
     ) -> ErrorList {
-        let mut walk = Walk::new(steps);
         if scope == Scope::Object {
             walk.value(self, at, value, old);
         } else if let (Some(node), Some(status)) = (self.property("status"), value.get("status")) {
             walk.value(node, &At::Field(at, "status"), status, old.and_then(|old| old.get("status")));
         }
-        let Walk { mut errors, duplicates, skips_rules, .. } = walk;
+        let Walk { mut errors, duplicates, skips_rules, steps, .. } = walk;
         // Duplicates from before the schema had list types must not block changes of the object.
         if !duplicates.is_empty() && (skips_rules || !old.is_some_and(|old| has_duplicates(self, old))) {
             errors.append(duplicates);
@@ -82,18 +83,20 @@ impl Node {
     }
 }
 
-struct Walk<'a> {
+pub(super) struct Walk<'a> {
     errors: ErrorList,
     /// The errors of lists whose items or keys must be unique.
     duplicates: ErrorList,
     /// True if a new duplicate would skip transition rules; see [`Node::children`].
     skips_rules: bool,
     steps: &'a mut usize,
+    /// True if the walk must not compile a pattern, or wait while another thread does. That can take hundreds of milliseconds.
+    is_brief: bool,
 }
 
 impl<'a> Walk<'a> {
-    fn new(steps: &'a mut usize) -> Self {
-        Self { errors: ErrorList::new(), duplicates: ErrorList::new(), skips_rules: false, steps }
+    pub(super) fn new(steps: &'a mut usize) -> Self {
+        Self { errors: ErrorList::new(), duplicates: ErrorList::new(), skips_rules: false, steps, is_brief: false }
     }
 
     fn is_over(&self) -> bool {
@@ -132,8 +135,15 @@ impl<'a> Walk<'a> {
         *self.steps += match constraint {
             Constraint::Enum(values) => values.len(),
             // A text that is too long is not searched. A character has at most four bytes.
-            Constraint::Pattern(pattern, lengths) if lengths.end().saturating_mul(4) >= bytes as u64 => {
-                1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)
+            Constraint::Pattern(pattern, lengths)
+                if value.is_string() && lengths.end().saturating_mul(4) >= bytes as u64 =>
+            {
+                if self.is_brief && !pattern.is_compiled() {
+                    // Exceeds the limit, so that the caller repeats the validation without it.
+                    1 + BRIEF_STEPS_MAX
+                } else {
+                    1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)
+                }
             }
             Constraint::Format(_, _, Cost::Parse) => 1 + bytes,
             _ => 1 + bytes / STEP_BYTES,
@@ -148,7 +158,7 @@ impl<'a> Walk<'a> {
         // For alternatives, the errors are those of the one that fits best.
         let (mut passed, mut errors) = (0, ErrorList::new());
         for node in nodes {
-            let mut walk = Walk::new(self.steps);
+            let mut walk = Walk { is_brief: self.is_brief, ..Walk::new(self.steps) };
             walk.value(node, at, value, None);
             match constraint {
                 _ if walk.errors.is_empty() => passed += 1,
