@@ -10,6 +10,7 @@ pub mod audit;
 pub mod auth;
 pub mod bootstrap;
 pub mod config;
+mod cpu_budget;
 pub mod custom;
 pub mod discovery;
 pub mod fairness;

@@ -7,6 +7,7 @@
 
 pub mod alloc;
 mod apply;
+pub(crate) mod cpu_use;
 pub(crate) mod create;
 mod delete;
 mod delete_collection;
@@ -38,6 +39,7 @@ use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
 use api_storage::{Storage, StorageError, Stored};
 use bytes::Bytes;
+use cpu_use::CpuUse;
 use lane::Lane;
 use memory::Memory;
 use serde_json::Value;
@@ -79,6 +81,7 @@ pub struct Registry {
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
     memory: Memory,
+    pub(crate) cpu_use: Arc<CpuUse>,
     lane: Lane,
     pub(crate) write_threads: WriteThreads,
     /// Lets the watches of a user generate one frame of tables at a time.
@@ -118,6 +121,7 @@ impl Registry {
             large_table_turns: WatchTurns::default(),
             stream_turns: WatchTurns::default(),
             parse_turns: WatchTurns::default(),
+            cpu_use: Arc::default(),
             lane: Lane::default(),
             write_threads: WriteThreads::default(),
         }

@@ -6,7 +6,7 @@ use crate::filters::body_limit;
 use crate::http::RequestBody;
 use crate::registry::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use crate::registry::metadata::dedup_owners;
-use crate::registry::write_threads;
+use crate::registry::{cpu_use, write_threads};
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};
@@ -17,12 +17,15 @@ use std::sync::Arc;
 
 impl Call<'_> {
     /// Reads the whole body, up to the server's limit. If it is long or `application/yaml`, also waits for a turn of the user and a thread.
+    /// Other bodies wait for a turn if the user is over the CPU budget.
     pub(super) async fn read(&self, body: RequestBody) -> Result<Bytes, Status> {
         let bytes = body_limit::read(body).await?;
         // Aliases can expand short YAML to tens of megabytes.
         let is_yaml = negotiate::media_type(&self.head.headers).eq_ignore_ascii_case("application/yaml");
         if bytes.len() > BRIEF_OBJECT_BYTES_MAX || is_yaml {
             self.wait_for_thread(bytes.len()).await?;
+        } else {
+            cpu_use::wait_if_over_budget().await;
         }
         Ok(bytes)
     }
@@ -36,7 +39,7 @@ impl Call<'_> {
         self.return_to_thread().await
     }
 
-    /// Waits for a thread if the write is large and has released its own.
+    /// See [`write_threads::WriteThreads::enter`].
     pub(super) async fn return_to_thread(&self) -> Result<(), Status> {
         self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await
     }

@@ -5,7 +5,7 @@ use super::watch::of_watch;
 use super::{Call, protobuf};
 use crate::filters::authorize;
 use crate::http::Body;
-use crate::registry::{Object, subresource};
+use crate::registry::{Object, cpu_use, subresource};
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
 use api_storage::{Predicate, ReadRevision, Stored};
@@ -34,6 +34,7 @@ impl Call<'_> {
         let (output, is_scale) = (self.output()?, self.cx.info.subresource() == "scale");
         let needs_encoding = output.encoding == Encoding::Protobuf && !protobuf::is_encoded(self.shown, &stored);
         if is_scale || self.is_converted(output) || needs_encoding || self.form.is_some() {
+            cpu_use::wait_if_over_budget().await;
             self.registry().wait_to_parse(&self.cx.user, &stored).await;
         }
         if is_scale {

@@ -6,6 +6,7 @@ use super::reply::CONVERTED_AT_ONCE_BYTES_MAX;
 use super::{Call, list_body, partial, pretty, protobuf, table};
 use crate::http::usage::WorkingBytes;
 use crate::http::{Body, Query, respond};
+use crate::registry::cpu_use;
 use crate::registry::form::Form;
 use crate::registry::kept;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
@@ -73,6 +74,7 @@ impl Call<'_> {
             return Ok(respond::with_body(StatusCode::OK, list_body::objects(self.shown, page)));
         }
         let page = kept::measured(self.cx.connection.as_deref(), page);
+        cpu_use::wait_if_over_budget().await;
         let mut pace = Pace::new(self.shown, Some(self));
         let json = match output.view {
             View::Object if output.encoding == Encoding::Protobuf => {

@@ -3,7 +3,7 @@
 use super::negotiate::{Encoding, Output, View};
 use super::{Call, partial, pieces, pretty, protobuf};
 use crate::http::{Body, respond};
-use crate::registry::{Object, Written, write_threads};
+use crate::registry::{Object, Written, cpu_use, write_threads};
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::codec;
@@ -22,15 +22,21 @@ impl Call<'_> {
         written.warnings.iter().for_each(|text| self.cx.warn(text.as_str()));
         let code = if written.created { StatusCode::CREATED } else { StatusCode::OK };
         match &written.object {
-            stored @ Object::Stored(_) if self.is_converted(self.output()?) => {
-                // Boxed, because it would enlarge the futures of all writes.
-                let response = Box::pin(write_threads::while_client_waits(self.converted_object(code, stored))).await;
-                // The audit log must still report a success.
-                response.unwrap_or_else(|| Ok(respond::text(code, "")))
-            }
+            stored @ Object::Stored(_) => self.result_of_write(code, stored).await,
             // For a large object that is not stored, the registry has returned to a write thread.
             object => self.object(code, object),
         }
+    }
+
+    /// As [`Self::converted_object`], for a write or deletion that is done.
+    pub(super) async fn result_of_write(&self, code: StatusCode, object: &Object) -> Result<Response<Body>, Status> {
+        if !self.is_converted(self.output()?) {
+            return self.object(code, object);
+        }
+        // Boxed, because it would enlarge the futures of all writes.
+        let response = Box::pin(write_threads::while_client_waits(self.converted_object(code, object))).await;
+        // The audit log must still report a success.
+        response.unwrap_or_else(|| Ok(respond::text(code, "")))
     }
 
     /// True if the response is more than the stored JSON or its protobuf form.
@@ -52,6 +58,7 @@ impl Call<'_> {
         let Ok(_memory) = self.registry().memory().reserve(self.cx.user.owner(), decoded_bytes) else {
             return self.object(code, object);
         };
+        cpu_use::wait_if_over_budget().await;
         self.registry().convert(&self.cx.user, bytes, || self.object(code, object)).await
     }
 

@@ -7,6 +7,7 @@
 //! running requests can hold locks that others need.
 
 use crate::auth::user::MASTERS;
+use crate::cpu_budget::{CLIENT_PART, CpuBudget, FREE_PER_POLL};
 use crate::http::usage::{Client, Usage};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -17,20 +18,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// CPU time of each turn that is not charged.
-const FREE_PER_TURN: Duration = Duration::from_micros(250);
-/// Further free time for the output of a turn, so that lists and watches are not throttled.
+/// CPU time that is not charged for the output of a turn, so that lists and watches are not throttled.
 const FREE_PER_SENT_BYTE: Duration = Duration::from_nanos(10);
-/// Divisor: one client may use a third of the CPU time of the worker threads.
-const CLIENT_PART: u32 = 3;
 /// Divisor: all unauthenticated clients together may use half.
 const UNAUTHENTICATED_PART: u32 = 2;
-/// Input pauses if a budget needs longer than this to recover.
-const BURST: Duration = Duration::from_millis(200);
-/// Longest recovery of a budget. Turns that do not wait are charged too, so an attack could otherwise have an effect long after its end.
-const RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// Input that a new connection may read despite an exceeded budget, so that it can authenticate.
 const FIRST_INPUT_BYTES: usize = 4096;
 /// CPU time after which [`FIRST_INPUT_BYTES`] no longer applies. TLS key updates cost time but add no input bytes.
@@ -57,8 +49,7 @@ pub(super) struct Throttle {
 
 #[derive(Debug, Default)]
 struct Budget {
-    /// The time at which the budget has fully recovered.
-    spent_until: Mutex<Option<Instant>>,
+    cpu: Mutex<CpuBudget>,
     /// Held by the connection that may read next.
     queue: tokio::sync::Mutex<()>,
 }
@@ -66,8 +57,7 @@ struct Budget {
 impl Budgets {
     /// Forgets clients that have no connection and whose budget has recovered.
     pub(super) fn remove_unused(&self) {
-        let now = Some(Instant::now());
-        self.clients.lock().retain(|_, budget| Arc::strong_count(budget) > 1 || *budget.spent_until.lock() > now);
+        self.clients.lock().retain(|_, budget| Arc::strong_count(budget) > 1 || !budget.cpu.lock().has_recovered());
     }
 
     fn of(&self, client: Client<String>) -> Arc<Budget> {
@@ -104,12 +94,12 @@ impl Throttle {
         let (time_before, sent_before) = ((self.cpu_time)(), self.usage.sent_bytes());
         let outcome = turn();
         let sent_bytes = u32::try_from(self.usage.sent_bytes().wrapping_sub(sent_before)).unwrap_or(u32::MAX);
-        let free = FREE_PER_TURN + FREE_PER_SENT_BYTE * sent_bytes;
+        let free = FREE_PER_POLL + FREE_PER_SENT_BYTE * sent_bytes;
         if let Some(cost) = (self.cpu_time)().checked_sub(time_before + free) {
             self.charged += cost;
-            own.charge(cost * CLIENT_PART);
+            own.cpu.lock().charge(cost, CLIENT_PART);
             if !self.is_authenticated {
-                self.budgets.unauthenticated.charge(cost * UNAUTHENTICATED_PART);
+                self.budgets.unauthenticated.cpu.lock().charge(cost, UNAUTHENTICATED_PART);
             }
         }
         outcome
@@ -148,26 +138,16 @@ impl Throttle {
 }
 
 impl Budget {
-    /// Delays the recovery by `cpu_time`, divided by the number of worker threads.
-    fn charge(&self, cpu_time: Duration) {
-        let threads = u32::try_from(tokio::runtime::Handle::current().metrics().num_workers()).unwrap_or(u32::MAX);
-        let (mut spent_until, now) = (self.spent_until.lock(), Instant::now());
-        *spent_until = Some((spent_until.unwrap_or(now).max(now) + cpu_time / threads).min(now + RECOVERY_MAX));
-    }
-
     fn is_exceeded(&self) -> bool {
-        !self.delay().is_zero()
-    }
-
-    fn delay(&self) -> Duration {
-        self.spent_until.lock().map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now() + BURST))
+        self.cpu.lock().is_exceeded()
     }
 
     /// Waits behind the earlier callers, and then for the budget. Later ones wait until the guard is dropped.
     async fn wait(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let first = self.queue.lock().await;
-        if self.is_exceeded() {
-            tokio::time::sleep(self.delay()).await;
+        let delay = self.cpu.lock().delay();
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
         first
     }

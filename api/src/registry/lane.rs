@@ -3,7 +3,7 @@
 //! The runtime cannot interrupt a task. With a few such requests per core, a client would delay all others, the controllers and the
 //! health checks. So a computation is first tried with a small budget, and repeated in the lane if that is not enough.
 
-use super::{Cx, Kind, Registry};
+use super::{Cx, Kind, Registry, cpu_use};
 use crate::auth::UserInfo;
 use crate::filters::deadline;
 use api_machinery::field::ErrorList;
@@ -131,10 +131,10 @@ impl Registry {
 
 /// Runs `work` while another thread takes over the tasks of this one.
 pub(super) fn compute<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::current().runtime_flavor() {
+    cpu_use::uncharged(|| match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),
-    }
+    })
 }
 
 #[cfg(test)]

@@ -197,11 +197,7 @@ impl Registry {
         if updated.outcome != Outcome::Deleted {
             return Written::stored(updated.object, false);
         }
-        let was_large = write_threads::is_large();
         self.after_delete(kind, &updated.object).await;
-        if was_large {
-            write_threads::mark_as_large();
-        }
         match released {
             Some(value) => Written::unstored(value),
             None => Written::stored(updated.object, false),
@@ -211,8 +207,7 @@ impl Registry {
     pub(super) async fn after_delete(&self, kind: &Kind, last: &api_storage::Stored) {
         if let (Some(hooks), Ok(object)) = (kind.strategy.hooks(), last.decode()) {
             // The object is gone, so the writes that clean up must not fail for lack of a thread.
-            write_threads::clear_mark();
-            hooks.after_delete(self, object).await;
+            write_threads::without_waiting(hooks.after_delete(self, object)).await;
         }
     }
 

@@ -6,6 +6,7 @@
 //! Before each of these steps, a write calls [`WriteThreads::enter`]. If it is marked as large, it then has a thread of its own until it
 //! waits the next time, for example for the store. The kernel shares the cores between these threads and all others.
 
+use super::cpu_use;
 use super::lane::compute;
 use crate::filters::deadline;
 use crate::outbound::turns::Turns;
@@ -27,6 +28,8 @@ const TIMEOUT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static WRITE: State;
+    /// Set within [`without_waiting`]. It is not in [`State`], because the deletions of a collection run concurrently in one write.
+    static NO_WAIT: ();
 }
 
 #[derive(Debug)]
@@ -69,12 +72,9 @@ pub(crate) fn has_thread() -> bool {
     WRITE.with(|state| state.has_thread.get())
 }
 
-pub(super) fn is_large() -> bool {
-    WRITE.try_with(|state| state.is_large.get()).unwrap_or(false)
-}
-
-pub(super) fn clear_mark() {
-    let _ = WRITE.try_with(|state| state.is_large.set(false));
+/// Runs a part of a write in which [`WriteThreads::enter`] neither waits nor fails.
+pub(super) fn without_waiting<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    NO_WAIT.scope((), work)
 }
 
 /// Runs `work` until the client of the write has got 504. Outside of [`run`], there is no limit.
@@ -93,7 +93,7 @@ impl Default for WriteThreads {
 }
 
 impl WriteThreads {
-    /// Waits for a thread, unless the write is small or has one.
+    /// Waits for a thread if the write is large and has none. A small write waits for a turn if its user is over the CPU budget.
     ///
     /// The owner can prolong this wait with other writes. So the caller must hold no lock or turn that others need, and must not be
     /// within the timeout of a webhook, whose expiry can admit the object. Claimed addresses and ports stay reserved.
@@ -101,7 +101,12 @@ impl WriteThreads {
     /// # Errors
     /// 504 at the deadline of the request.
     pub(crate) async fn enter(&self, owner: &str) -> Result<(), Status> {
-        if WRITE.try_with(|state| state.is_large.get() && !state.has_thread.get()).unwrap_or(false) {
+        if NO_WAIT.try_get().is_ok() {
+            return Ok(());
+        }
+        if !WRITE.try_with(|state| state.is_large.get()).unwrap_or(false) {
+            cpu_use::wait_if_over_budget().await;
+        } else if !WRITE.with(|state| state.has_thread.get()) {
             // Boxed, because it would enlarge the futures of all writes.
             let reserved = Box::pin(timeout_at(WRITE.with(|state| state.end), self.reserve(owner)));
             let permits = reserved.await.map_err(|_| deadline::timed_out())?;
@@ -118,4 +123,4 @@ impl WriteThreads {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -21,7 +21,7 @@ use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::outbound::turns::Turns;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
-use crate::registry::{Registry, write_threads};
+use crate::registry::{Registry, cpu_use, write_threads};
 use crate::server::checks::Shutdown;
 use ::http::header::{
     CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
@@ -245,7 +245,7 @@ impl App {
                 if self.handlers.extension(&cx).is_some() {
                     request.headers_mut().insert(audit_id::AUDIT_ID, id.clone());
                 }
-                self.unblocked(Arc::new(cx), &user, started, request).await
+                self.measured(Arc::new(cx), &user, started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),
         };
@@ -271,10 +271,21 @@ impl App {
         }
     }
 
+    /// Runs a request, and charges its CPU time to its user.
+    async fn measured(
+        self: &Arc<Self>,
+        cx: Arc<RequestContext>,
+        sender: &Arc<UserInfo>,
+        started: Instant,
+        request: BoxedRequest,
+    ) -> Response<Body> {
+        self.registry.cpu_use.measure(&cx, pin!(self.unblocked(&cx, sender, started, request))).await
+    }
+
     /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.
     async fn unblocked(
         self: &Arc<Self>,
-        cx: Arc<RequestContext>,
+        cx: &Arc<RequestContext>,
         sender: &Arc<UserInfo>,
         started: Instant,
         request: BoxedRequest,
@@ -294,10 +305,10 @@ impl App {
         if let (Some(permit), Some(connection)) = (&permit, &cx.connection) {
             connection.permits.add(permit);
         }
-        let labels = self.labels(&cx);
-        let pending = metrics::Pending::new(&cx, labels, started);
+        let labels = self.labels(cx);
+        let pending = metrics::Pending::new(cx, labels, started);
         let response =
-            blocked::unless_revoked(&mut permit, info, pin!(self.limited(Arc::clone(&cx), labels, request))).await;
+            blocked::unless_revoked(&mut permit, info, pin!(self.limited(Arc::clone(cx), labels, request))).await;
         pending.finish(response.status().as_u16());
         response.map(|body| body.permitted(permit))
     }
@@ -352,7 +363,14 @@ impl App {
             slot.begin_stream();
         }
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
-        let response = contain::read(left, pin!(self.authorized(cx, request))).await;
+        let handler = pin!(async {
+            // Health checks take no turn, because all anonymous clients share one budget.
+            if !authorize::is_health_or_version(cx.info.path()) {
+                cpu_use::wait_if_over_budget().await;
+            }
+            self.authorized(cx, request).await
+        });
+        let response = contain::read(left, handler).await;
         slot.begin_stream();
         // A rejected watch has a whole body. It must not count as a watch until its client reads that.
         let is_stream = limit.is_none() && !response.body().is_whole();
@@ -385,18 +403,27 @@ impl App {
         let (app, cx) = (Arc::clone(self), Arc::clone(cx));
         cx.audit.iter().for_each(|audit| audit.leave_to_task());
         let write = async move {
-            // Catches panics, which are audited, too.
-            let mut response = contain::read(None, write_threads::run(end, pin!(app.authorized(&cx, request)))).await;
-            if let Some(audit) = &cx.audit {
-                let bytes = response.body().whole().map_or(0, |body| body.len());
-                let turn = app.wait_to_audit(&cx.user, audit.request_bytes() + bytes);
-                response = Box::pin(Arc::clone(audit).complete_write(response, cx.connection.as_ref(), turn)).await;
-            }
+            let response = app.registry.cpu_use.measure(&cx, pin!(app.audited_write(&cx, end, request))).await;
             // After the event is written, so that a slow disk cannot collect events of clients that have disconnected.
             drop(slot);
             response
         };
         Ok(contain::write(end, &self.writes, Box::pin(write).in_current_span()).await)
+    }
+
+    /// Runs a write whose deadline is `end`, and completes its audit event.
+    async fn audited_write(
+        &self,
+        cx: &RequestContext,
+        end: tokio::time::Instant,
+        request: BoxedRequest,
+    ) -> Response<Body> {
+        // Catches panics, which are audited, too.
+        let response = contain::read(None, write_threads::run(end, pin!(self.authorized(cx, request)))).await;
+        let Some(audit) = &cx.audit else { return response };
+        let bytes = response.body().whole().map_or(0, |body| body.len());
+        let turn = self.wait_to_audit(&cx.user, audit.request_bytes() + bytes);
+        Box::pin(Arc::clone(audit).complete_write(response, cx.connection.as_ref(), turn)).await
     }
 
     /// Authorizes the request and runs its handler.
@@ -478,6 +505,8 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
 }
 
+#[cfg(test)]
+mod cpu_tests;
 #[cfg(test)]
 mod header_tests;
 #[cfg(test)]

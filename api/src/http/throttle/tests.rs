@@ -3,6 +3,7 @@ use crate::auth::UserInfo;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::cell::Cell;
+use tokio::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,7 +50,7 @@ async fn short_turns_downloads_and_administrators_are_not_throttled() {
     let budgets = Arc::default();
     let administrator = Some(UserInfo::new("admin", [MASTERS]));
     for (user, cost, sent_bytes) in
-        [(None, FREE_PER_TURN, 0), (None, SECOND / 100, 1 << 20), (administrator, SECOND, 0)]
+        [(None, FREE_PER_POLL, 0), (None, SECOND / 100, 1 << 20), (administrator, SECOND, 0)]
     {
         for _ in 0..2000 {
             assert!(turn(connect(&budgets, 1, user.clone()), cost, sent_bytes).now_or_never().is_some(), "{cost:?}");

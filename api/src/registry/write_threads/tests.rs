@@ -13,7 +13,7 @@ use tower::ServiceExt;
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-async fn occupy(threads: &WriteThreads, owner: &str) -> Vec<Permits> {
+pub(crate) async fn occupy(threads: &WriteThreads, owner: &str) -> Vec<Permits> {
     join_all((0..OWNER_THREADS_MAX).map(|_| threads.reserve(owner))).await
 }
 
@@ -57,6 +57,21 @@ async fn the_wait_for_a_thread_ends_at_the_deadline() {
     });
     let outcome = timeout(2 * WAIT_MAX, run(Instant::now() + WAIT_MAX, write)).await.unwrap();
     assert_eq!(outcome.unwrap_err().http_code(), 504);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_cleanups_of_a_write_do_not_wait_for_a_thread() {
+    let threads = WriteThreads::default();
+    let _all = occupy(&threads, "a").await;
+    let enter_after = async |seconds| {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        threads.enter("a").await.is_ok()
+    };
+    let write = pin!(async {
+        mark_as_large();
+        tokio::join!(without_waiting(enter_after(1)), enter_after(2), without_waiting(enter_after(3)))
+    });
+    assert_eq!(run(Instant::now() + WAIT_MAX, write).await, (true, false, true));
 }
 
 #[tokio::test]

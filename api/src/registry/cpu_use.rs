@@ -1,0 +1,127 @@
+//! Measures the CPU time that the requests of each user take on the threads that serve requests.
+//!
+//! Large requests take turns, but a size does not reveal every expensive request. So while a user is over the CPU budget, their small
+//! requests take turns, too. A turn only lets other tasks run first: on an idle server, the user can still use all threads.
+//!
+//! The elapsed time of a poll stands for its CPU time. It is much cheaper to measure, and the thread serves no other request meanwhile.
+
+use crate::auth::UserInfo;
+use crate::auth::user::MASTERS;
+use crate::cpu_budget::{CLIENT_PART, CpuBudget, FREE_PER_POLL};
+use crate::http::RequestContext;
+use crate::outbound::turns::Turns;
+use parking_lot::RwLock;
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+tokio::task_local! {
+    /// `None` if the request is not measured.
+    static REQUEST: Option<Request>;
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CpuUse {
+    /// By [`UserInfo::owner`]. Recovered budgets are removed when a user is added.
+    budgets: RwLock<HashMap<String, CpuBudget>>,
+    /// Seats and the limits of long-running requests bound these queues.
+    turns: Turns<1, { usize::MAX }>,
+}
+
+struct Request {
+    all: Arc<CpuUse>,
+    user: Arc<UserInfo>,
+    /// CPU time of the current poll within [`uncharged`].
+    uncharged: Cell<Duration>,
+    /// True if the current poll has got a turn.
+    has_turn: Cell<bool>,
+}
+
+impl CpuUse {
+    /// Charges the polls of `work` to the user of the request. Administrators and the clients in this process are exempt.
+    pub(crate) fn measure<F: Future>(
+        self: &Arc<Self>,
+        cx: &RequestContext,
+        mut work: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        let request = (cx.connection.is_some() && !cx.user.in_group(MASTERS)).then(|| Request {
+            all: Arc::clone(self),
+            user: Arc::clone(&cx.user),
+            uncharged: Cell::default(),
+            has_turn: Cell::default(),
+        });
+        let polls = poll_fn(move |task| {
+            let before = with_request(|_| Instant::now());
+            let outcome = work.as_mut().poll(task);
+            if let Some(before) = before {
+                with_request(|request| request.end_poll(before.elapsed()));
+            }
+            outcome
+        });
+        REQUEST.scope(request, polls)
+    }
+
+    pub(crate) fn charge(&self, user: &UserInfo, cpu_time: Duration) {
+        let mut budgets = self.budgets.write();
+        if !budgets.contains_key(user.owner()) {
+            budgets.retain(|_, budget| !budget.has_recovered());
+        }
+        budgets.entry(user.owner().to_owned()).or_default().charge(cpu_time, CLIENT_PART);
+    }
+
+    pub(crate) fn is_exceeded(&self, user: &UserInfo) -> bool {
+        self.budgets.read().get(user.owner()).is_some_and(CpuBudget::is_exceeded)
+    }
+
+    /// Waits behind the user's other requests. Later ones wait until the result is dropped.
+    pub(crate) async fn take_turn(&self, user: &UserInfo) -> OwnedSemaphorePermit {
+        self.turns.take(user, Duration::MAX).await.expect("the queue has no limit")
+    }
+}
+
+/// Waits for a turn if the user of the current request is over the budget, at most once per poll. Does nothing outside of
+/// [`CpuUse::measure`].
+///
+/// Call it before work whose cost the client controls, and again after each wait: many requests can resume at the same time.
+/// The user can prolong this wait, so the caller must hold no lock that others need, and must not be within the timeout of a webhook.
+pub(crate) async fn wait_if_over_budget() {
+    let is_due = |request: &Request| !request.has_turn.get() && request.all.is_exceeded(&request.user);
+    let due = with_request(|request| is_due(request).then(|| (Arc::clone(&request.all), Arc::clone(&request.user))));
+    let Some((all, user)) = due.flatten() else { return };
+    // Boxed, because it would enlarge the futures of all requests.
+    let _turn = Box::pin(all.take_turn(&user)).await;
+    tokio::task::yield_now().await;
+    with_request(|request| request.has_turn.set(true));
+}
+
+/// Runs `work` without charging it, because another thread serves the requests meanwhile.
+pub(super) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
+    let Some((before, earlier)) = with_request(|request| (Instant::now(), request.uncharged.get())) else {
+        return work();
+    };
+    let outcome = work();
+    // Replaces the time that nested calls have added.
+    with_request(|request| request.uncharged.set(earlier + before.elapsed()));
+    outcome
+}
+
+fn with_request<T>(read: impl FnOnce(&Request) -> T) -> Option<T> {
+    REQUEST.try_with(|request| request.as_ref().map(read)).ok().flatten()
+}
+
+impl Request {
+    fn end_poll(&self, cpu_time: Duration) {
+        self.has_turn.set(false);
+        if let Some(cost) = cpu_time.checked_sub(self.uncharged.take() + FREE_PER_POLL) {
+            self.all.charge(&self.user, cost);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,77 @@
+use super::*;
+use crate::filters::request_info::RequestInfo;
+use crate::registry::lane::compute;
+use futures::FutureExt;
+use std::pin::pin;
+
+/// Exceeds a budget on a runtime with one thread.
+const EXPENSIVE: Duration = Duration::from_millis(100);
+
+fn request(user: UserInfo, is_remote: bool) -> RequestContext {
+    let info = RequestInfo::from_parts(&::http::Method::GET, "/api/v1/pods", "").unwrap();
+    let mut cx = RequestContext::new(info, Arc::new(user));
+    cx.connection = is_remote.then(Arc::default);
+    cx
+}
+
+/// Advances the paused clock within the current poll.
+fn use_cpu(time: Duration) {
+    let _ = tokio::time::advance(time).now_or_never();
+}
+
+async fn takes_turn(all: &Arc<CpuUse>, cx: &RequestContext) -> bool {
+    futures::poll!(pin!(all.measure(cx, pin!(wait_if_over_budget())))).is_pending()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expensive_request_exceeds_only_the_budget_of_its_namespace_until_it_recovers() {
+    let all = Arc::new(CpuUse::default());
+    let [first, same, other] = [("a", "x"), ("a", "y"), ("b", "x")]
+        .map(|(namespace, name)| request(UserInfo::service_account(namespace, name, "1"), true));
+    all.measure(&first, pin!(async { use_cpu(EXPENSIVE) })).await;
+    assert_eq!([takes_turn(&all, &same).await, takes_turn(&all, &other).await], [true, false]);
+
+    tokio::time::advance(Duration::from_secs(5)).await;
+    assert!(!takes_turn(&all, &same).await);
+    all.charge(&UserInfo::new("jane", ["g"]), EXPENSIVE);
+    assert!(!all.budgets.read().contains_key(first.user.owner()), "a recovered budget is removed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn administrators_and_local_clients_are_neither_charged_nor_limited() {
+    for cx in [request(UserInfo::new("admin", [MASTERS]), true), request(UserInfo::new("scheduler", ["g"]), false)] {
+        let all = Arc::new(CpuUse::default());
+        all.measure(&cx, pin!(async { use_cpu(EXPENSIVE) })).await;
+        assert!(!all.is_exceeded(&cx.user));
+        all.charge(&cx.user, EXPENSIVE);
+        assert!(!takes_turn(&all, &cx).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_on_a_thread_of_its_own_is_not_charged() {
+    let (all, cx) = (Arc::new(CpuUse::default()), request(UserInfo::new("jane", ["g"]), true));
+    let nested = || compute(|| compute(|| use_cpu(EXPENSIVE)));
+    all.measure(&cx, pin!(async { nested() })).await;
+    assert!(!all.is_exceeded(&cx.user));
+
+    let with_rest = async {
+        nested();
+        use_cpu(EXPENSIVE);
+    };
+    all.measure(&cx, pin!(with_rest)).await;
+    assert!(all.is_exceeded(&cx.user), "the rest of the poll is charged");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_needs_a_further_turn_only_after_it_has_waited() {
+    let (all, cx) = (Arc::new(CpuUse::default()), request(UserInfo::new("jane", ["g"]), true));
+    all.charge(&cx.user, EXPENSIVE);
+    let work = async {
+        wait_if_over_budget().await;
+        assert!(futures::poll!(pin!(wait_if_over_budget())).is_ready());
+        tokio::task::yield_now().await;
+        assert!(futures::poll!(pin!(wait_if_over_budget())).is_pending());
+    };
+    all.measure(&cx, pin!(work)).await;
+}
