@@ -25,12 +25,12 @@ impl Call<'_> {
                 }
                 self.success(StatusCode::OK, &status)
             }
-            Deleted::GoneObject(object) => self.converted_object(StatusCode::OK, &object).await,
+            Deleted::GoneObject(object) => self.result_of_write(StatusCode::OK, &object).await,
             // kube-apiserver returns 202 only if the client has set `orphanDependents` to false.
             Deleted::Pending(object) if options.orphan_dependents == Some(false) => {
-                self.converted_object(StatusCode::ACCEPTED, &object).await
+                self.result_of_write(StatusCode::ACCEPTED, &object).await
             }
-            Deleted::Pending(object) => self.converted_object(StatusCode::OK, &object).await,
+            Deleted::Pending(object) => self.result_of_write(StatusCode::OK, &object).await,
         }
     }
 

@@ -40,6 +40,7 @@ impl Call<'_> {
         }
         check_uid(kind, self.namespace(), name, meta::uid(wanted), "")?;
         self.may_create().await?;
+        self.return_to_thread().await?;
         let mut new = wanted.clone();
         meta::set_resource_version(&mut new, "");
         self.check_form(&mut new, None)?;

@@ -3,9 +3,9 @@
 use super::create::set_scope;
 use super::kind::Kind;
 use super::strategy::Cx;
-use super::subresource::{lacks_replicas, replicas_required, scale_config, scale_of, with_applied_scale};
+use super::subresource::{lacks_replicas, replicas_required, scale_config, with_applied_scale};
 use super::update::{Part, enforce_patched_uid};
-use super::{Object, Registry, Written};
+use super::{Registry, Written};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
 use futures::future::BoxFuture;
@@ -80,7 +80,6 @@ impl Registry {
                 Ok(with_applied_scale(kind, live, &applied))
             })
             .await?;
-        let object = written.object.decode().map_err(|error| kind.status(&error, name))?;
-        Ok(Written { object: Object::Unstored(scale_of(kind, &object)), ..written })
+        self.written_scale(kind, cx, name, written).await
     }
 }

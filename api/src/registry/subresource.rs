@@ -88,6 +88,19 @@ impl Registry {
                 Ok(new)
             })
             .await?;
+        self.written_scale(kind, cx, name, written).await
+    }
+
+    /// The response to a write of a Scale, from the result of the update of its object.
+    pub(super) async fn written_scale(
+        &self,
+        kind: &Kind,
+        cx: &Cx<'_>,
+        name: &str,
+        written: Written,
+    ) -> Result<Written, Status> {
+        // At the deadline, the client has got 504 anyway. An error would hide the update from the audit log.
+        let _ = self.write_threads.enter(cx.queue_owner()).await;
         let object = written.object.decode().map_err(|error| kind.status(&error, name))?;
         Ok(Written { object: Object::Unstored(scale_of(kind, &object)), ..written })
     }

@@ -34,7 +34,7 @@ pub struct MemoryStore {
     expiry: Mutex<JoinSet<()>>,
     lost: Mutex<Option<LostResponse>>,
     unreadable: Mutex<Option<&'static str>>,
-    delays_ranges: AtomicBool,
+    delays_requests: AtomicBool,
 }
 
 /// A transaction whose caller must get [`Error::TIMEOUT`] instead of its response.
@@ -58,7 +58,7 @@ impl MemoryStore {
             expiry: Mutex::new(JoinSet::new()),
             lost: Mutex::default(),
             unreadable: Mutex::default(),
-            delays_ranges: AtomicBool::new(false),
+            delays_requests: AtomicBool::new(false),
         }
     }
 
@@ -73,9 +73,15 @@ impl MemoryStore {
         *self.unreadable.lock() = prefix;
     }
 
-    /// Makes all further ranges yield to other tasks, as those of a store with several members do.
-    pub fn delay_ranges(&self) {
-        self.delays_ranges.store(true, Ordering::Relaxed);
+    /// Makes all further ranges and transactions yield to other tasks, as those of a store with several members do.
+    pub fn delay_requests(&self) {
+        self.delays_requests.store(true, Ordering::Relaxed);
+    }
+
+    async fn delay(&self) {
+        if self.delays_requests.load(Ordering::Relaxed) {
+            tokio::task::yield_now().await;
+        }
     }
 
     /// If [`Self::lose_reply`] selected this transaction, returns whether to apply it.
@@ -131,9 +137,7 @@ impl Store for MemoryStore {
         if self.unreadable.lock().is_some_and(|prefix| request.key.starts_with(prefix.as_bytes())) {
             return Err(Error::NO_LEADER);
         }
-        if self.delays_ranges.load(Ordering::Relaxed) {
-            tokio::task::yield_now().await;
-        }
+        self.delay().await;
         self.shared.range(&request)
     }
 
@@ -151,6 +155,7 @@ impl Store for MemoryStore {
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
         check::txn(&request)?;
         limit_bytes(&request)?;
+        self.delay().await;
         let lost = self.take_lost(&request);
         if lost == Some(false) {
             return Err(Error::TIMEOUT);

@@ -388,7 +388,7 @@ async fn the_response_of_a_large_write_that_stores_nothing_is_encoded_on_a_write
     server.delete(service).await.expect(200);
     // With a cache, an update reads the store only after its validation.
     server.get(accounts).await.expect(200);
-    store.delay_ranges();
+    store.delay_requests();
     let mut on_request_threads = Vec::new();
     for (method, path, body) in [
         (Method::POST, format!("{accounts}?dryRun=All"), "metadata: {name: b}"),
@@ -397,14 +397,92 @@ async fn the_response_of_a_large_write_that_stores_nothing_is_encoded_on_a_write
         (Method::POST, format!("{accounts}/a/token"), "spec: {}"),
         (Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews".to_owned(), "spec: {namespace: a}"),
     ] {
-        let write = std::pin::pin!(async {
-            let reply = server.send(method, &path, &[("content-type", "application/yaml")], body).await;
-            assert!(reply.code < 300, "{path}: {}", reply.json());
-            write_threads::has_thread()
-        });
-        if !write_threads::run(tokio::time::Instant::now() + Duration::from_secs(600), write).await {
+        let (code, has_thread) = large_write(&server, method, &path, body).await;
+        assert!(code < 300, "{path}: {code}");
+        if !has_thread {
             on_request_threads.push(path.clone());
         }
     }
     assert_eq!(on_request_threads, [""; 0]);
+}
+
+/// Sends a write in YAML, which makes it large. Returns its code, and true if it ended on a write thread.
+async fn large_write(server: &Server, method: Method, path: &str, body: &'static str) -> (u16, bool) {
+    let write = std::pin::pin!(async {
+        let reply = server.send(method, path, &[("content-type", "application/yaml")], body).await;
+        (reply.code, write_threads::has_thread())
+    });
+    write_threads::run(tokio::time::Instant::now() + Duration::from_secs(600), write).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_update_that_creates_its_object_returns_to_a_write_thread() {
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let _threads = write_threads::tests::occupy(&server.handlers.registry().write_threads, &server.user.name).await;
+    store.delay_requests();
+    // The port is rejected before the validation, which would ask for a thread, too.
+    let spec = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 70_000}]});
+    let body = json!({"metadata": {"name": "a"}, "spec": spec}).to_string();
+    let write = std::pin::pin!(async {
+        let mut put = Box::pin(server.send(Method::PUT, "/api/v1/namespaces/default/services/a", &[], body));
+        assert!(futures::poll!(&mut put).is_pending(), "the update reads the store");
+        write_threads::mark_as_large();
+        put.await.code
+    });
+    assert_eq!(write_threads::run(tokio::time::Instant::now() + Duration::from_secs(60), write).await, 504);
+}
+
+#[tokio::test]
+async fn the_scale_of_a_large_write_is_computed_on_a_write_thread() {
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let path = "/apis/apps/v1/namespaces/default/deployments";
+    server.post(path, &super::deployment("a")).await.expect(201);
+    store.delay_requests();
+    let body = "{metadata: {name: a}, spec: {replicas: 7}}";
+    assert_eq!(large_write(&server, Method::PUT, &format!("{path}/a/scale"), body).await, (200, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_leaves_the_queue_of_the_slow_lane_after_its_deadline() {
+    let (server, path) = (Server::start().await, format!("{MAPS}/a"));
+    let metadata = json!({"name": "a", "finalizers": ["example.com/a"]});
+    server.post(MAPS, &json!({"metadata": metadata, "data": {"k": "x".repeat(300_000)}})).await.expect(201);
+    let _slots = server.handlers.registry().lane().fill();
+    let delete = std::pin::pin!(server.send(Method::DELETE, &path, &[("accept", "application/yaml")], ""));
+    let write = write_threads::run(tokio::time::Instant::now() + Duration::from_secs(60), delete);
+    let reply = tokio::time::timeout(Duration::from_secs(120), write).await.expect("the deletion ends");
+    assert_eq!((reply.code, reply.bytes.len()), (200, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn requests_over_the_cpu_budget_take_a_further_turn_after_they_have_waited_for_the_store() {
+    const YAML: &str = "application/yaml";
+    let store = Arc::new(MemoryStore::new());
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let path = "/apis/apps/v1/namespaces/default/deployments";
+    server.post(path, &super::deployment("a")).await.expect(201);
+    store.delay_requests();
+    let info = RequestInfo::from_parts(&Method::GET, path, "").expect("a path");
+    let mut cx = RequestContext::new(info, Arc::new(crate::auth::UserInfo::new("busy", ["dev"])));
+    cx.connection = Some(Arc::default());
+    let cpu_use = &server.handlers.registry().cpu_use;
+    for (method, rest, accept, waits) in [
+        (Method::GET, "/a", "application/json", false),
+        (Method::GET, "/a/scale", "application/json", true),
+        (Method::GET, "", YAML, true),
+        (Method::PATCH, "/a/scale", "application/json", true),
+        (Method::DELETE, "/a?propagationPolicy=Orphan", YAML, true),
+    ] {
+        let path = format!("{path}{rest}");
+        let headers = [("accept", accept), ("content-type", "application/merge-patch+json")];
+        let body = if method == Method::PATCH { r#"{"spec": {"replicas": 7}}"# } else { "" };
+        let mut request = Box::pin(server.send(method.clone(), &path, &headers, body));
+        assert!(futures::poll!(&mut request).is_pending(), "{method} {path} waits for the store");
+        cpu_use.charge(&cx.user, Duration::from_secs(5));
+        let _turn = cpu_use.take_turn(&cx.user).await;
+        let reply = tokio::time::timeout(Duration::from_secs(1), cpu_use.measure(&cx, request.as_mut())).await;
+        assert_eq!(reply.is_err(), waits, "{method} {path}");
+    }
 }
