@@ -1,8 +1,9 @@
 //! `load fairness`: measures the GETs of several users, first alone and then while many clients of another user list all pods
-//! in a loop. Checks that every Lease is renewed in time.
+//! in a loop, or send short but expensive requests. Checks that every Lease is renewed in time.
 //!
 //! The GETs run on a thread of their own, so that the decryption of the lists does not delay them in this program.
 
+mod expensive;
 mod leases;
 pub(crate) mod users;
 
@@ -15,6 +16,7 @@ use crate::server::{NAMESPACE, Server, ServerArguments};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::Args;
+use expensive::{Expensive, Repeated};
 use http::header::RETRY_AFTER;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
@@ -38,6 +40,9 @@ pub(crate) struct Arguments {
     /// Clients of the busy user, with one connection each
     #[arg(long, default_value_t = 50)]
     clients: usize,
+    /// Instead of lists, each client sends 100 such requests at a time, as a user of another namespace
+    #[arg(long)]
+    expensive: Option<Expensive>,
     /// Pods in each list
     #[arg(long, default_value_t = 5000)]
     pods: u64,
@@ -57,7 +62,7 @@ pub(crate) struct Arguments {
 
 /// Results of the busy user's clients.
 #[derive(Default)]
-struct Lists {
+struct Results {
     is_over: AtomicBool,
     completed: AtomicU64,
     rejected: AtomicU64,
@@ -70,10 +75,14 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         format!("--enable-priority-and-fairness={}", !arguments.no_priority_and_fairness),
     ];
     let server = Server::start_with(&arguments.server, &flags).await?;
+    let work = match arguments.expensive {
+        Some(expensive) => format!("each send {} expensive requests at a time ({expensive:?})", expensive::STREAMS),
+        None => format!("list {} pods", arguments.pods),
+    };
     println!(
-        "fairness: 1 member, fsync on, TLS, HTTP/2, tokens; {} clients of one user list {} pods, {} other users send GETs, {} \
+        "fairness: 1 member, fsync on, TLS, HTTP/2, tokens; {} clients of one user {work}, {} other users send GETs, {} \
          nodes, priority and fairness: {}",
-        arguments.clients, arguments.pods, arguments.users, arguments.nodes, !arguments.no_priority_and_fairness
+        arguments.clients, arguments.users, arguments.nodes, !arguments.no_priority_and_fairness
     );
     let mut drivers = JoinSet::new();
     let mut admins = Connection::open_many(&server.target, 4, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
@@ -82,35 +91,42 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let created = Phase::new("create Pod", arguments.pods, CREATORS, create).run(&server, &admins, 0).await?;
     println!("{created}");
     let mut users = users::create(&server.target, &mut admins[0], arguments.users + 1).await?;
-    let busy = users.pop().context("there is at least one user")?;
+    let lister = users.pop().context("there is at least one user")?;
+    let (busy, request, streams) = match arguments.expensive {
+        Some(expensive) => {
+            let tenant = users::create_tenant(&server.target, &mut admins[0], expensive::NAMESPACE).await?;
+            (tenant, expensive.prepare(&mut admins[0]).await?, expensive::STREAMS)
+        }
+        None => (lister, Repeated::get(path.clone(), JSON), 1),
+    };
 
     let seconds = Duration::from_secs(arguments.seconds);
     let get = format!("{path}/load-{:08}", 0);
     println!("GET alone: {}", gets(users.clone(), get.clone(), seconds).await?.summary());
 
-    let lists = Arc::new(Lists::default());
+    let results = Arc::new(Results::default());
     let connections = Connection::open_many(&busy, arguments.clients, GO_STREAM_WINDOW_BYTES, &mut drivers).await?;
     let mut clients = JoinSet::new();
-    for connection in connections {
-        clients.spawn(list(connection, path.clone(), Arc::clone(&lists)));
+    for connection in connections.into_iter().flat_map(|connection| std::iter::repeat_n(connection, streams)) {
+        clients.spawn(repeat(connection, request.clone(), Arc::clone(&results)));
     }
     let cpu_before = server.cpu_seconds()?;
     let observed = leases::observe(&mut admins[1], seconds);
     let (latencies, leases) = tokio::join!(gets(users, get, seconds), observed);
     let cpu = server.cpu_seconds()? - cpu_before;
-    lists.is_over.store(true, Ordering::Relaxed);
+    results.is_over.store(true, Ordering::Relaxed);
     let (latencies, leases) = (latencies?, leases?);
     while let Some(client) = clients.join_next().await {
         client??;
     }
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let p99 = compared_with_goal(latencies.milliseconds(0.99), GET_GOAL_MILLISECONDS);
-    println!("GET beside the lists: {}; p99 in ms: {p99}", latencies.summary());
+    println!("GET beside the busy user: {}; p99 in ms: {p99}", latencies.summary());
     println!(
-        "lists: {} completed, {} rejected, {} MiB; the server used {:.1} s of CPU in {} s, {} MiB resident at most",
-        count(&lists.completed),
-        count(&lists.rejected),
-        count(&lists.bytes) / MEBIBYTE,
+        "busy user: {} completed, {} rejected, {} MiB; the server used {:.1} s of CPU in {} s, {} MiB resident at most",
+        count(&results.completed),
+        count(&results.rejected),
+        count(&results.bytes) / MEBIBYTE,
         cpu,
         arguments.seconds,
         server.peak_rss_bytes()? / MEBIBYTE
@@ -118,7 +134,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     println!("{leases}");
     drop(admins);
     server.stop().await?;
-    Ok(created.is_whole() && leases.are_renewed() && count(&lists.completed) > 0)
+    Ok(created.is_whole() && leases.are_renewed() && count(&results.completed) > 0)
 }
 
 /// Sends one GET after the other for each user, on a thread of its own.
@@ -152,23 +168,24 @@ async fn gets(users: Vec<Target>, path: String, time: Duration) -> Result<Latenc
     .await?
 }
 
-/// Lists all pods in a loop. Waits after a 429, as client-go does.
-async fn list(mut connection: Connection, path: String, lists: Arc<Lists>) -> Result<()> {
-    while !lists.is_over.load(Ordering::Relaxed) {
-        let response = connection.send(Method::GET, &path, JSON, Bytes::new()).await?;
+/// Sends a request in a loop. Waits after a 429, as client-go does.
+async fn repeat(mut connection: Connection, request: Repeated, results: Arc<Results>) -> Result<()> {
+    let Repeated { method, path, accept, body, status } = request;
+    while !results.is_over.load(Ordering::Relaxed) {
+        let response = connection.send(method.clone(), &path, accept, body.clone()).await?;
         if response.status() == StatusCode::TOO_MANY_REQUESTS {
-            lists.rejected.fetch_add(1, Ordering::Relaxed);
+            results.rejected.fetch_add(1, Ordering::Relaxed);
             let delay = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
             tokio::time::sleep(Duration::from_secs(delay.unwrap_or(1))).await;
             continue;
         }
-        ensure!(response.status().is_success(), "{path}: {}", response.status());
+        ensure!(response.status() == status, "{path}: {}", response.status());
         let mut body = response.into_body();
         while let Some(frame) = body.frame().await {
-            let bytes = frame.context("the list is incomplete")?.data_ref().map_or(0, |data| data.len() as u64);
-            lists.bytes.fetch_add(bytes, Ordering::Relaxed);
+            let bytes = frame.context("the response is incomplete")?.data_ref().map_or(0, |data| data.len() as u64);
+            results.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        lists.completed.fetch_add(1, Ordering::Relaxed);
+        results.completed.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }

@@ -1,0 +1,63 @@
+//! Requests that are short, but take the server milliseconds. No limit on sizes applies to them.
+
+use super::users::post;
+use crate::connection::{Connection, JSON};
+use anyhow::Result;
+use bytes::Bytes;
+use clap::ValueEnum;
+use http::{Method, StatusCode};
+use serde_json::{Map, Value, json};
+
+/// The namespace of the busy user. The service accounts of one namespace share their limits.
+pub(super) const NAMESPACE: &str = "busy";
+/// Concurrent requests on each connection; the server allows no more.
+pub(super) const STREAMS: usize = 100;
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(super) enum Expensive {
+    /// Tables of a NetworkPolicy whose selector has 2,500 labels
+    Reads,
+    /// Dry runs of a ResourceClaim whose selector has two large regular expressions
+    Writes,
+}
+
+/// The request that the busy user repeats.
+#[derive(Clone)]
+pub(super) struct Repeated {
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) accept: &'static str,
+    pub(super) body: Bytes,
+    pub(super) status: StatusCode,
+}
+
+impl Repeated {
+    pub(super) fn get(path: String, accept: &'static str) -> Self {
+        Self { method: Method::GET, path, accept, body: Bytes::new(), status: StatusCode::OK }
+    }
+}
+
+impl Expensive {
+    /// Returns the request, and creates the object that it needs.
+    pub(super) async fn prepare(self, admin: &mut Connection) -> Result<Repeated> {
+        match self {
+            Self::Reads => {
+                let path = format!("/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies");
+                let labels: Map<_, _> = (0..2_500).map(|number| (format!("l{number}"), Value::from(""))).collect();
+                let policy = json!({ "metadata": { "name": "a", "managedFields": [{}] },
+                    "spec": { "podSelector": { "matchLabels": labels } } });
+                post(admin, &path, &policy).await?;
+                let path = format!("{path}/a?resourceVersion=0&includeObject=None");
+                Ok(Repeated::get(path, "application/json;as=Table;g=meta.k8s.io;v=v1"))
+            }
+            Self::Writes => {
+                let path = format!("/apis/resource.k8s.io/v1/namespaces/{NAMESPACE}/resourceclaims?dryRun=All");
+                let selector = json!({ "cel": { "expression": "''.matches('.{1000}') || ''.matches('.{1000}')" } });
+                let request = json!({ "name": "a", "exactly": { "deviceClassName": "a", "selectors": [selector] } });
+                let claim = json!({ "metadata": { "name": "a" }, "spec": { "devices": { "requests": [request] } } });
+                let body = claim.to_string().into();
+                Ok(Repeated { method: Method::POST, path, accept: JSON, body, status: StatusCode::CREATED })
+            }
+        }
+    }
+}
