@@ -57,9 +57,18 @@ impl Call<'_> {
                     self.shown.check_config(&cx, &config)?;
                 }
                 let applied = |live: Option<&Value>| -> Result<Value, Status> {
-                    let Some(form) = self.form else { return kind.apply(&cx, live, &config, force) };
-                    let mut object = kind.apply(&cx, live, &form.configure(&config, live, kind), force)?;
-                    form.unprune(&mut object, &config, live);
+                    let mut object = match self.form {
+                        Some(form) => {
+                            let mut object = kind.apply(&cx, live, &form.configure(&config, live, kind), force)?;
+                            form.unprune(&mut object, &config, live);
+                            object
+                        }
+                        None => kind.apply(&cx, live, &config, force)?,
+                    };
+                    // The configuration can clear the name. `may_create` checks that of a new object.
+                    if live.is_some() {
+                        self.check_name(&object)?;
+                    }
                     self.check_form(&mut object, live)?;
                     Ok(object)
                 };

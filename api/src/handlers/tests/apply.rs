@@ -328,3 +328,13 @@ async fn a_first_apply_of_the_scale_records_owners_only_for_the_replicas() {
     server.apply(&format!("{path}/scale"), "fieldManager=one&force=true", &scale).await.expect(200);
     assert_eq!(owners(&server.get(&path).await.expect(200)), [r#"one Apply scale {"f:spec":{"f:replicas":{}}}"#]);
 }
+
+#[tokio::test]
+async fn an_apply_may_omit_the_name_but_not_clear_it() {
+    let (server, path) = (Server::start().await, format!("{MAPS}/a"));
+    server.post(MAPS, &map("a")).await.expect(201);
+    for (metadata, code) in [(json!({}), 200), (json!({"name": null}), 400), (json!({"name": ""}), 400)] {
+        let config = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": metadata});
+        server.apply(&path, "fieldManager=one", &config).await.expect(code);
+    }
+}
