@@ -97,9 +97,9 @@ impl Collected {
         std::mem::take(&mut self.content).into()
     }
 
-    /// True if [`to_json`] can take too long for a thread of the runtime.
-    pub(super) fn is_slow_to_convert(&self, headers: &HeaderMap) -> bool {
-        self.content.len() > BRIEF_OBJECT_BYTES_MAX && media_type(headers) != Some("application/json")
+    /// True if the event can take too long for a thread of the runtime. JSON is parsed, too, to check it and to remove `managedFields`.
+    pub(super) fn is_slow_to_convert(&self) -> bool {
+        self.content.len() > BRIEF_OBJECT_BYTES_MAX
     }
 
     /// Counts further memory until the complete copy is dropped. Returns false if there is no capacity.

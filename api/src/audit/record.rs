@@ -371,7 +371,7 @@ impl Drop for Ending {
     fn drop(&mut self) {
         let Some((headers, mut content)) = self.copy.take() else { return };
         self.record.ended.get_or_init(Timestamp::now);
-        if !content.is_slow_to_convert(&headers) {
+        if !content.is_slow_to_convert() {
             return self.record.response_copy(&headers, content);
         }
         // The event no longer counts as memory of its connection while it waits.

@@ -461,12 +461,12 @@ async fn a_burst_of_disconnects_does_not_keep_a_served_list_out_of_a_blocking_lo
     }
 }
 
-/// Sends a long list in YAML, and returns its field `text`.
-async fn send_long_list(record: Arc<Record>) -> String {
+/// Sends a long list in YAML or JSON, and returns its field `text`.
+async fn send_long_list(record: Arc<Record>, media_type: &'static str) -> String {
     let text = "x".repeat(40_000);
-    let list = Bytes::from(format!("kind: ConfigMapList\ntext: {text}\n"));
+    let list = Bytes::from(json!({"kind": "ConfigMapList", "text": text}).to_string());
     let mut response = Response::new(Body::boxed(Full::new(list).map_err(|never| match never {})));
-    response.headers_mut().insert("content-type", HeaderValue::from_static("application/yaml"));
+    response.headers_mut().insert("content-type", HeaderValue::from_static(media_type));
     let mut response = record.respond(false, response).await;
     assert!(response.frame().await.is_some());
     text
@@ -474,19 +474,21 @@ async fn send_long_list(record: Arc<Record>) -> String {
 
 #[tokio::test]
 async fn a_long_list_is_not_converted_for_its_event_by_the_task_that_sent_it() {
-    let fixture = Fixture::new(Mode::Blocking);
-    let record = fixture.record();
-    let pending = Arc::downgrade(&record);
-    let text = send_long_list(record).await;
-    assert!(pending.upgrade().is_some(), "the event was finished when the body was dropped");
-    assert!(fixture.events().await[0]["responseObject"]["text"] == text);
+    for media_type in ["application/yaml", "application/json"] {
+        let fixture = Fixture::new(Mode::Blocking);
+        let record = fixture.record();
+        let pending = Arc::downgrade(&record);
+        let text = send_long_list(record, media_type).await;
+        assert!(pending.upgrade().is_some(), "{media_type}: the event was finished when the body was dropped");
+        assert!(fixture.events().await[0]["responseObject"]["text"] == text);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_of_conversions_loses_no_event_at_shutdown() {
     let fixture = Fixture::new(Mode::Blocking);
     let _turn = fixture.audit.conversions.acquire_for("other").await.unwrap();
-    send_long_list(fixture.record()).await;
+    send_long_list(fixture.record(), "application/yaml").await;
     let events = tokio::time::timeout(Duration::from_secs(10), fixture.events()).await.expect("the log closes in time");
     assert_eq!(events[0]["annotations"]["audit.k8s.io/truncated"], "true");
 }
@@ -494,7 +496,7 @@ async fn a_backlog_of_conversions_loses_no_event_at_shutdown() {
 #[tokio::test]
 async fn the_event_of_a_long_list_has_the_time_at_which_its_response_ended() {
     let fixture = Fixture::new(Mode::Blocking);
-    send_long_list(fixture.record()).await;
+    send_long_list(fixture.record(), "application/yaml").await;
     let sent = jiff::Timestamp::now();
     let events = fixture.events().await;
     let logged: jiff::Timestamp = events[0]["stageTimestamp"].as_str().unwrap().parse().unwrap();
