@@ -11,6 +11,7 @@ pub mod auth;
 pub mod bootstrap;
 pub mod config;
 mod cpu_budget;
+mod cpu_use;
 pub mod custom;
 pub mod discovery;
 pub mod fairness;

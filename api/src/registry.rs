@@ -7,7 +7,6 @@
 
 pub mod alloc;
 mod apply;
-pub(crate) mod cpu_use;
 pub(crate) mod create;
 mod delete;
 mod delete_collection;
@@ -32,6 +31,8 @@ pub(crate) mod write_threads;
 use crate::admission::dynamic::Dynamic;
 use crate::admission::{Plugins, Quotas};
 use crate::auth::authz::Authorizer;
+use crate::cpu_budget::FREE_PER_POLL;
+use crate::cpu_use::CpuUse;
 use crate::custom::Definitions;
 use crate::outbound::turns::WatchTurns;
 use crate::runtime_config::RuntimeConfig;
@@ -39,7 +40,6 @@ use crate::snapshot::Snapshot;
 use alloc::{Addresses, NodePorts};
 use api_storage::{Storage, StorageError, Stored};
 use bytes::Bytes;
-use cpu_use::CpuUse;
 use lane::Lane;
 use memory::Memory;
 use serde_json::Value;
@@ -121,7 +121,7 @@ impl Registry {
             large_table_turns: WatchTurns::default(),
             stream_turns: WatchTurns::default(),
             parse_turns: WatchTurns::default(),
-            cpu_use: Arc::default(),
+            cpu_use: Arc::new(CpuUse::new(FREE_PER_POLL)),
             lane: Lane::default(),
             write_threads: WriteThreads::default(),
         }

@@ -208,7 +208,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let streams = CancellationToken::new();
     let health = Health::new(checks::all(storage, &hooks, &shutdown));
     let app = Arc::new(App {
-        authenticator: Authenticator { certificates: Verifier::new(&client_ca)?, tokens: Arc::clone(&tokens) },
+        authenticator: Authenticator::new(Verifier::new(&client_ca)?, Arc::clone(&tokens)),
         audit,
         authorizer,
         capacity: fairness.clone().map_or_else(|| Capacity::InFlight(InFlight::default()), Capacity::Fair),

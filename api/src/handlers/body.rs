@@ -2,11 +2,12 @@
 
 use super::Call;
 use super::negotiate::{self, Input};
+use crate::cpu_use;
 use crate::filters::body_limit;
 use crate::http::RequestBody;
 use crate::registry::lane::{BRIEF_DECODED_BYTES_MAX, BRIEF_OBJECT_BYTES_MAX};
 use crate::registry::metadata::dedup_owners;
-use crate::registry::{cpu_use, write_threads};
+use crate::registry::write_threads;
 use api_machinery::gvk::GroupVersionKind;
 use api_machinery::meta;
 use api_machinery::schema::{self, FieldValidation, Schema};

@@ -3,9 +3,10 @@
 use super::negotiate::Encoding;
 use super::watch::of_watch;
 use super::{Call, protobuf};
+use crate::cpu_use;
 use crate::filters::authorize;
 use crate::http::Body;
-use crate::registry::{Object, cpu_use, subresource};
+use crate::registry::{Object, subresource};
 use ::http::{Response, StatusCode};
 use api_machinery::status::Status;
 use api_storage::{Predicate, ReadRevision, Stored};

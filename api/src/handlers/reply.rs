@@ -2,8 +2,9 @@
 
 use super::negotiate::{Encoding, Output, View};
 use super::{Call, partial, pieces, pretty, protobuf};
+use crate::cpu_use;
 use crate::http::{Body, respond};
-use crate::registry::{Object, Written, cpu_use, write_threads};
+use crate::registry::{Object, Written, write_threads};
 use ::http::header::CONTENT_TYPE;
 use ::http::{HeaderValue, Response, StatusCode};
 use api_machinery::codec;

@@ -217,6 +217,11 @@ impl Usage {
         self.user.get().map(|user| &**user)
     }
 
+    /// As [`Self::user`], for callers that keep the user.
+    pub(crate) fn shared_user(&self) -> Option<Arc<UserInfo>> {
+        self.user.get().cloned()
+    }
+
     /// Adds an unread response. [`Self::taken`] removes it by the returned id.
     pub(crate) fn ready(&self) -> u64 {
         let mut unread = self.unread.lock();

@@ -3,8 +3,9 @@
 //! The runtime cannot interrupt a task. With a few such requests per core, a client would delay all others, the controllers and the
 //! health checks. So a computation is first tried with a small budget, and repeated in the lane if that is not enough.
 
-use super::{Cx, Kind, Registry, cpu_use};
+use super::{Cx, Kind, Registry};
 use crate::auth::UserInfo;
+use crate::cpu_use;
 use crate::filters::deadline;
 use api_machinery::field::ErrorList;
 use api_machinery::status::Status;
@@ -130,7 +131,7 @@ impl Registry {
 }
 
 /// Runs `work` while another thread takes over the tasks of this one.
-pub(super) fn compute<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn compute<T>(work: impl FnOnce() -> T) -> T {
     cpu_use::uncharged(|| match Handle::current().runtime_flavor() {
         RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
         _ => work(),

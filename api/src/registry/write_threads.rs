@@ -6,8 +6,8 @@
 //! Before each of these steps, a write calls [`WriteThreads::enter`]. If it is marked as large, it then has a thread of its own until it
 //! waits the next time, for example for the store. The kernel shares the cores between these threads and all others.
 
-use super::cpu_use;
 use super::lane::compute;
+use crate::cpu_use;
 use crate::filters::deadline;
 use crate::outbound::turns::Turns;
 use api_machinery::status::Status;

@@ -6,6 +6,7 @@ use crate::audit::{Arrival, Audit};
 use crate::auth::UserInfo;
 use crate::auth::authz::Authorizer;
 use crate::auth::tokens::{Notice, Tokens};
+use crate::cpu_use;
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::{self, Blocked};
 use crate::filters::capacity::{Capacity, Claim, Rejected};
@@ -21,7 +22,7 @@ use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::outbound::turns::Turns;
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
-use crate::registry::{Registry, cpu_use, write_threads};
+use crate::registry::{Registry, write_threads};
 use crate::server::checks::Shutdown;
 use ::http::header::{
     CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HeaderMap, HeaderValue, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::audit::{self, Mode};
+use crate::filters::authenticate::client_of;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use daemon::Supervisor;
 use serde_json::{Value, json};
 
@@ -103,4 +105,39 @@ async fn a_user_with_many_short_but_expensive_writes_must_take_turns() {
     // Other users can occupy all write threads, which must not stop the renewal of a Lease.
     let _threads = write_threads::tests::occupy(&fixture.registry().write_threads, &busy.name).await;
     assert_eq!(fixture.send(&busy, Method::POST, &url, Some(json!({"metadata": {"name": "c"}}))).await, 201);
+}
+
+#[tokio::test]
+async fn a_client_with_many_forged_tokens_must_take_turns() {
+    let fixture = Fixture::start().await;
+    let (app, cpu_use) = (fixture.server.app(), &fixture.server.app().authenticator.cpu_use);
+    let header = json!({"alg": "ES256", "padding": vec![[0]; 2_000]}).to_string();
+    let token = [header.as_bytes(), b"{}", &[1; 64]].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
+    let send = async |peer: &Arc<Peer>| {
+        let request = Request::get("/api").header("authorization", format!("Bearer {token}"));
+        let request = request.body(RequestBody::default()).unwrap();
+        assert_eq!(Service::serve(Arc::clone(app), Arc::clone(peer), request).await.status(), 401);
+    };
+    let connect = |host: u8, user: Option<&str>| {
+        let peer = Arc::new(Peer::new(SocketAddr::from(([192, 0, 2, host], 1)), Vec::new()));
+        user.inspect(|name| peer.usage.set_user(&tenant(name)));
+        peer
+    };
+    for (busy, same, other) in [
+        (connect(1, None), connect(1, None), connect(2, None)),
+        (connect(3, Some("busy")), connect(4, Some("busy")), connect(3, Some("idle"))),
+    ] {
+        let mut requests = 0..REQUESTS_MAX;
+        while !cpu_use.is_exceeded(&client_of(&busy)) {
+            requests.next().expect("the tokens are charged");
+            send(&busy).await;
+        }
+        tokio::time::pause();
+        cpu_use.charge(&client_of(&busy), Duration::from_secs(5));
+        for (peer, waits) in [(same, true), (other, false)] {
+            let _turn = cpu_use.take_turn(&client_of(&peer)).await;
+            assert_eq!(tokio::time::timeout(Duration::from_millis(10), send(&peer)).await.is_err(), waits);
+        }
+        tokio::time::resume();
+    }
 }

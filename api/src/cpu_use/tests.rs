@@ -1,4 +1,5 @@
 use super::*;
+use crate::cpu_budget::FREE_PER_POLL;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::lane::compute;
 use futures::FutureExt;
@@ -25,7 +26,7 @@ async fn takes_turn(all: &Arc<CpuUse>, cx: &RequestContext) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn an_expensive_request_exceeds_only_the_budget_of_its_namespace_until_it_recovers() {
-    let all = Arc::new(CpuUse::default());
+    let all = Arc::new(CpuUse::new(FREE_PER_POLL));
     let [first, same, other] = [("a", "x"), ("a", "y"), ("b", "x")]
         .map(|(namespace, name)| request(UserInfo::service_account(namespace, name, "1"), true));
     all.measure(&first, pin!(async { use_cpu(EXPENSIVE) })).await;
@@ -40,7 +41,7 @@ async fn an_expensive_request_exceeds_only_the_budget_of_its_namespace_until_it_
 #[tokio::test(start_paused = true)]
 async fn administrators_and_local_clients_are_neither_charged_nor_limited() {
     for cx in [request(UserInfo::new("admin", [MASTERS]), true), request(UserInfo::new("scheduler", ["g"]), false)] {
-        let all = Arc::new(CpuUse::default());
+        let all = Arc::new(CpuUse::new(FREE_PER_POLL));
         all.measure(&cx, pin!(async { use_cpu(EXPENSIVE) })).await;
         assert!(!all.is_exceeded(&cx.user));
         all.charge(&cx.user, EXPENSIVE);
@@ -50,7 +51,7 @@ async fn administrators_and_local_clients_are_neither_charged_nor_limited() {
 
 #[tokio::test(start_paused = true)]
 async fn work_on_a_thread_of_its_own_is_not_charged() {
-    let (all, cx) = (Arc::new(CpuUse::default()), request(UserInfo::new("jane", ["g"]), true));
+    let (all, cx) = (Arc::new(CpuUse::new(FREE_PER_POLL)), request(UserInfo::new("jane", ["g"]), true));
     let nested = || compute(|| compute(|| use_cpu(EXPENSIVE)));
     all.measure(&cx, pin!(async { nested() })).await;
     assert!(!all.is_exceeded(&cx.user));
@@ -65,7 +66,7 @@ async fn work_on_a_thread_of_its_own_is_not_charged() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_needs_a_further_turn_only_after_it_has_waited() {
-    let (all, cx) = (Arc::new(CpuUse::default()), request(UserInfo::new("jane", ["g"]), true));
+    let (all, cx) = (Arc::new(CpuUse::new(FREE_PER_POLL)), request(UserInfo::new("jane", ["g"]), true));
     all.charge(&cx.user, EXPENSIVE);
     let work = async {
         wait_if_over_budget().await;

@@ -7,7 +7,7 @@
 
 use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
-use crate::cpu_budget::{CLIENT_PART, CpuBudget, FREE_PER_POLL};
+use crate::cpu_budget::{CLIENT_PART, CpuBudget};
 use crate::http::RequestContext;
 use crate::outbound::turns::Turns;
 use parking_lot::RwLock;
@@ -25,11 +25,13 @@ tokio::task_local! {
     static REQUEST: Option<Request>;
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct CpuUse {
+    /// Time of each poll that is not charged.
+    free_per_poll: Duration,
     /// By [`UserInfo::owner`]. Recovered budgets are removed when a user is added.
     budgets: RwLock<HashMap<String, CpuBudget>>,
-    /// Seats and the limits of long-running requests bound these queues.
+    /// The waiting requests count as memory of their connections, which bounds these queues.
     turns: Turns<1, { usize::MAX }>,
 }
 
@@ -43,15 +45,28 @@ struct Request {
 }
 
 impl CpuUse {
-    /// Charges the polls of `work` to the user of the request. Administrators and the clients in this process are exempt.
+    pub(crate) fn new(free_per_poll: Duration) -> Self {
+        Self { free_per_poll, budgets: RwLock::default(), turns: Turns::default() }
+    }
+
+    /// Charges the polls of `work` to the user of the request. The clients in this process are exempt.
     pub(crate) fn measure<F: Future>(
         self: &Arc<Self>,
         cx: &RequestContext,
+        work: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        self.measure_for(cx.connection.is_some().then_some(&cx.user), work)
+    }
+
+    /// Charges the polls of `work` to a user, unless there is none or it is an administrator.
+    pub(crate) fn measure_for<F: Future>(
+        self: &Arc<Self>,
+        user: Option<&Arc<UserInfo>>,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = F::Output> {
-        let request = (cx.connection.is_some() && !cx.user.in_group(MASTERS)).then(|| Request {
+        let request = user.filter(|user| !user.in_group(MASTERS)).map(|user| Request {
             all: Arc::clone(self),
-            user: Arc::clone(&cx.user),
+            user: Arc::clone(user),
             uncharged: Cell::default(),
             has_turn: Cell::default(),
         });
@@ -84,8 +99,8 @@ impl CpuUse {
     }
 }
 
-/// Waits for a turn if the user of the current request is over the budget, at most once per poll. Does nothing outside of
-/// [`CpuUse::measure`].
+/// Waits for a turn if the user of the current request is over the budget, at most once per poll. Does nothing in work that is
+/// not measured.
 ///
 /// Call it before work whose cost the client controls, and again after each wait: many requests can resume at the same time.
 /// The user can prolong this wait, so the caller must hold no lock that others need, and must not be within the timeout of a webhook.
@@ -100,7 +115,7 @@ pub(crate) async fn wait_if_over_budget() {
 }
 
 /// Runs `work` without charging it, because another thread serves the requests meanwhile.
-pub(super) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
+pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
     let Some((before, earlier)) = with_request(|request| (Instant::now(), request.uncharged.get())) else {
         return work();
     };
@@ -117,7 +132,7 @@ fn with_request<T>(read: impl FnOnce(&Request) -> T) -> Option<T> {
 impl Request {
     fn end_poll(&self, cpu_time: Duration) {
         self.has_turn.set(false);
-        if let Some(cost) = cpu_time.checked_sub(self.uncharged.take() + FREE_PER_POLL) {
+        if let Some(cost) = cpu_time.checked_sub(self.uncharged.take() + self.all.free_per_poll) {
             self.all.charge(&self.user, cost);
         }
     }
