@@ -26,7 +26,7 @@ const APPLY: &str = "application/apply-patch+yaml";
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
-    token: Option<String>,
+    pub(crate) token: Option<String>,
     pub(crate) accepts_gzip: bool,
 }
 

@@ -170,7 +170,12 @@ async fn gets(users: Vec<Target>, path: String, time: Duration) -> Result<Latenc
 
 /// Sends a request in a loop. Waits after a 429, as client-go does.
 async fn repeat(mut connection: Connection, request: Repeated, results: Arc<Results>) -> Result<()> {
-    let Repeated { method, path, accept, body, status } = request;
+    let Repeated { method, path, accept, body, status, token } = request;
+    if token.is_some() {
+        // After a 401, the server closes a connection that has had no authenticated request.
+        connection.fetch(Method::GET, "/api", Bytes::new()).await?;
+        connection.token = token;
+    }
     while !results.is_over.load(Ordering::Relaxed) {
         let response = connection.send(method.clone(), &path, accept, body.clone()).await?;
         if response.status() == StatusCode::TOO_MANY_REQUESTS {

@@ -3,6 +3,7 @@
 use super::users::post;
 use crate::connection::{Connection, JSON};
 use anyhow::Result;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use clap::ValueEnum;
 use http::{Method, StatusCode};
@@ -19,6 +20,8 @@ pub(super) enum Expensive {
     Reads,
     /// Dry runs of a ResourceClaim whose selector has two large regular expressions
     Writes,
+    /// Forged tokens of 4 KB, on connections that are already authenticated
+    Tokens,
 }
 
 /// The request that the busy user repeats.
@@ -29,11 +32,13 @@ pub(super) struct Repeated {
     pub(super) accept: &'static str,
     pub(super) body: Bytes,
     pub(super) status: StatusCode,
+    /// Replaces the token of the user.
+    pub(super) token: Option<String>,
 }
 
 impl Repeated {
     pub(super) fn get(path: String, accept: &'static str) -> Self {
-        Self { method: Method::GET, path, accept, body: Bytes::new(), status: StatusCode::OK }
+        Self { method: Method::GET, path, accept, body: Bytes::new(), status: StatusCode::OK, token: None }
     }
 }
 
@@ -56,7 +61,13 @@ impl Expensive {
                 let request = json!({ "name": "a", "exactly": { "deviceClassName": "a", "selectors": [selector] } });
                 let claim = json!({ "metadata": { "name": "a" }, "spec": { "devices": { "requests": [request] } } });
                 let body = claim.to_string().into();
-                Ok(Repeated { method: Method::POST, path, accept: JSON, body, status: StatusCode::CREATED })
+                Ok(Repeated { method: Method::POST, body, status: StatusCode::CREATED, ..Repeated::get(path, JSON) })
+            }
+            Self::Tokens => {
+                let header = json!({ "alg": "ES256", "padding": vec![[[0]]; 450] }).to_string();
+                let parts = [header.as_bytes(), br#"{"iss":"kubernetes/serviceaccount"}"#, &[1; 64]];
+                let token = Some(parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join("."));
+                Ok(Repeated { token, status: StatusCode::UNAUTHORIZED, ..Repeated::get("/api".to_owned(), JSON) })
             }
         }
     }
