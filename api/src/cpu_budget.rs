@@ -1,5 +1,5 @@
-//! The CPU time that one client may use on the threads that serve requests. Connections (`http::throttle`), the verification
-//! of tokens and request handlers (both in `cpu_use`) have separate budgets.
+//! The CPU time that one client may use on the threads that serve requests. Connections (`http::throttle`), filters
+//! and request handlers (both in `cpu_use`) have separate budgets.
 
 use std::time::Duration;
 use tokio::time::Instant;

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
@@ -58,12 +58,13 @@ impl CpuUse {
         self.measure_for(cx.connection.is_some().then_some(&cx.user), work)
     }
 
-    /// Charges the polls of `work` to a user, unless there is none or it is an administrator.
-    pub(crate) fn measure_for<F: Future>(
+    /// Charges the polls of `work` to a user, unless there is none or it is an administrator. If this is part of other measured work, that
+    /// is not charged for it.
+    pub(crate) fn measure_for<'a, F: Future>(
         self: &Arc<Self>,
         user: Option<&Arc<UserInfo>>,
-        mut work: Pin<&mut F>,
-    ) -> impl Future<Output = F::Output> {
+        mut work: Pin<&'a mut F>,
+    ) -> impl Future<Output = F::Output> + use<'a, F> {
         let request = user.filter(|user| !user.in_group(MASTERS)).map(|user| Request {
             all: Arc::clone(self),
             user: Arc::clone(user),
@@ -78,7 +79,10 @@ impl CpuUse {
             }
             outcome
         });
-        REQUEST.scope(request, polls)
+        async move {
+            let mut scoped = pin!(REQUEST.scope(request, polls));
+            poll_fn(|task| uncharged(|| scoped.as_mut().poll(task))).await
+        }
     }
 
     pub(crate) fn charge(&self, user: &UserInfo, cpu_time: Duration) {
@@ -105,16 +109,24 @@ impl CpuUse {
 /// Call it before work whose cost the client controls, and again after each wait: many requests can resume at the same time.
 /// The user can prolong this wait, so the caller must hold no lock that others need, and must not be within the timeout of a webhook.
 pub(crate) async fn wait_if_over_budget() {
-    let is_due = |request: &Request| !request.has_turn.get() && request.all.is_exceeded(&request.user);
-    let due = with_request(|request| is_due(request).then(|| (Arc::clone(&request.all), Arc::clone(&request.user))));
-    let Some((all, user)) = due.flatten() else { return };
+    if !needs_turn() {
+        return;
+    }
+    let Some((all, user)) = with_request(|request| (Arc::clone(&request.all), Arc::clone(&request.user))) else {
+        return;
+    };
     // Boxed, because it would enlarge the futures of all requests.
     let _turn = Box::pin(all.take_turn(&user)).await;
     tokio::task::yield_now().await;
     with_request(|request| request.has_turn.set(true));
 }
 
-/// Runs `work` without charging it, because another thread serves the requests meanwhile.
+/// True if [`wait_if_over_budget`] would wait.
+pub(crate) fn needs_turn() -> bool {
+    with_request(|request| !request.has_turn.get() && request.all.is_exceeded(&request.user)).unwrap_or(false)
+}
+
+/// Runs `work` without charging it, as when another thread serves the requests meanwhile.
 pub(crate) fn uncharged<T>(work: impl FnOnce() -> T) -> T {
     let Some((before, earlier)) = with_request(|request| (Instant::now(), request.uncharged.get())) else {
         return work();

@@ -19,6 +19,7 @@ use crate::bootstrap::hooks::{Hook, Hooks};
 use crate::bootstrap::identity::Identity;
 use crate::bootstrap::{self, ClientCa, Keeper, until_store_responds};
 use crate::config::{AuditConfig, Config, FrontProxy, KubeletClient};
+use crate::cpu_use::CpuUse;
 use crate::fairness::Fairness;
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::Blocked;
@@ -208,7 +209,8 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let streams = CancellationToken::new();
     let health = Health::new(checks::all(storage, &hooks, &shutdown));
     let app = Arc::new(App {
-        authenticator: Authenticator::new(Verifier::new(&client_ca)?, Arc::clone(&tokens)),
+        filter_time: Arc::new(CpuUse::new(dispatch::FILTERS_FREE_PER_POLL)),
+        authenticator: Authenticator { certificates: Verifier::new(&client_ca)?, tokens: Arc::clone(&tokens) },
         audit,
         authorizer,
         capacity: fairness.clone().map_or_else(|| Capacity::InFlight(InFlight::default()), Capacity::Fair),

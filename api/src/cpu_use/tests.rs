@@ -3,7 +3,6 @@ use crate::cpu_budget::FREE_PER_POLL;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::lane::compute;
 use futures::FutureExt;
-use std::pin::pin;
 
 /// Exceeds a budget on a runtime with one thread.
 const EXPENSIVE: Duration = Duration::from_millis(100);
@@ -75,4 +74,12 @@ async fn a_request_needs_a_further_turn_only_after_it_has_waited() {
         assert!(futures::poll!(pin!(wait_if_over_budget())).is_pending());
     };
     all.measure(&cx, pin!(work)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_work_is_charged_only_to_its_own_budget() {
+    let [outer, inner] = [(); 2].map(|()| Arc::new(CpuUse::new(FREE_PER_POLL)));
+    let cx = request(UserInfo::new("jane", ["g"]), true);
+    outer.measure(&cx, pin!(inner.measure(&cx, pin!(async { use_cpu(EXPENSIVE) })))).await;
+    assert_eq!([outer, inner].map(|all| all.is_exceeded(&cx.user)), [false, true]);
 }

@@ -3,9 +3,8 @@
 //! Requests without credentials are anonymous if they are for the health and version endpoints. Others get 401.
 
 use crate::auth::UserInfo;
-use crate::auth::tokens::{self, Notice, TokenError, Tokens, Verified};
+use crate::auth::tokens::{self, Notice, TokenError, Tokens};
 use crate::auth::x509::Verifier;
-use crate::cpu_use::{self, CpuUse};
 use crate::filters::authorize;
 use crate::filters::request_info::RequestInfo;
 use crate::http::Peer;
@@ -14,14 +13,10 @@ use ::http::header::{AUTHORIZATION, HeaderMap, SEC_WEBSOCKET_PROTOCOL};
 use api_machinery::status::Status;
 use api_streams::websocket;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// The WebSocket subprotocol that is followed by a token. Browsers cannot set other headers.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
-/// Time for a token that is not charged. It is enough for a cached token, but not for the check of a signature.
-const FREE_PER_TOKEN: Duration = Duration::from_micros(20);
 
 /// All methods of authentication.
 #[derive(Debug)]
@@ -30,15 +25,9 @@ pub struct Authenticator {
     pub certificates: Verifier,
     /// Service-account tokens.
     pub tokens: Arc<Tokens>,
-    /// The time that the tokens of each client take.
-    pub(crate) cpu_use: Arc<CpuUse>,
 }
 
 impl Authenticator {
-    pub fn new(certificates: Verifier, tokens: Arc<Tokens>) -> Self {
-        Self { certificates, tokens, cpu_use: Arc::new(CpuUse::new(FREE_PER_TOKEN)) }
-    }
-
     /// Returns the user who sends the request, and removes the `Authorization` header so that no handler sees it.
     /// The notice is set if the use of the token must be reported.
     ///
@@ -62,7 +51,7 @@ impl Authenticator {
         let token = bearer_token(headers).or(websocket_token);
         headers.remove(AUTHORIZATION);
         let reason = match (token, certificate) {
-            (Some(token), _) => match self.verify_token(peer, &token).await {
+            (Some(token), _) => match self.tokens.verify_from(Some(peer.address.ip()), &token, &[]).await {
                 Ok(verified) => {
                     metrics::authenticated();
                     peer.usage.set_user(&verified.user);
@@ -86,21 +75,6 @@ impl Authenticator {
         tracing::debug!(peer = %peer.address, path = info.path(), reason, "failed to authenticate a request");
         Err(Status::unauthorized("Unauthorized"))
     }
-
-    /// Verifies a token within the CPU budget of the client. HPACK lets a client repeat a forged token in a few bytes.
-    async fn verify_token(&self, peer: &Peer, token: &str) -> Result<Verified, TokenError> {
-        let verify = pin!(async {
-            cpu_use::wait_if_over_budget().await;
-            self.tokens.verify_from(Some(peer.address.ip()), token, &[]).await
-        });
-        self.cpu_use.measure_for(Some(&client_of(peer)), verify).await
-    }
-}
-
-/// The user of the connection's first authenticated request. Before that, a user that stands for the address.
-pub(crate) fn client_of(peer: &Peer) -> Arc<UserInfo> {
-    let of_address = || Arc::new(UserInfo { name: format!("address:{}", peer.address.ip()), ..UserInfo::default() });
-    peer.usage.shared_user().unwrap_or_else(of_address)
 }
 
 /// Removes tokens from the subprotocols of a WebSocket, so that no backend gets them. Returns the token if there is exactly one,

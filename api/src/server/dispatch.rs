@@ -6,7 +6,7 @@ use crate::audit::{Arrival, Audit};
 use crate::auth::UserInfo;
 use crate::auth::authz::Authorizer;
 use crate::auth::tokens::{Notice, Tokens};
-use crate::cpu_use;
+use crate::cpu_use::{self, CpuUse};
 use crate::filters::authenticate::Authenticator;
 use crate::filters::blocked::{self, Blocked};
 use crate::filters::capacity::{Capacity, Claim, Rejected};
@@ -41,9 +41,13 @@ use tracing::Instrument;
 
 /// Approximate memory of a request that waits for authentication, for seats or for another machine, without its parts of variable size.
 const REQUEST_BYTES: usize = 8 * 1024;
+/// Time of each poll of the filters that is not charged. It is enough for an ordinary request, but not for the signature of a token.
+pub(super) const FILTERS_FREE_PER_POLL: Duration = Duration::from_micros(40);
 
 /// The state that all requests share: filters, handlers, discovery and health.
 pub struct App {
+    /// The time that requests take outside of [`Self::measured`], by [`Caller::client`]. It includes those that fail authentication.
+    pub(crate) filter_time: Arc<CpuUse>,
     pub(crate) authenticator: Authenticator,
     /// `None` without an audit policy.
     pub(crate) audit: Option<Arc<Audit>>,
@@ -112,11 +116,20 @@ impl Caller {
         }
     }
 
-    /// Counts a request with its method and URL as memory of the connection, until the returned value is dropped.
-    fn hold(&self, method: &Method, uri: &Uri, info: &RequestInfo) -> Option<HeldBytes> {
+    /// The user of the connection's first authenticated request. Before that, a user that stands for the client's network.
+    fn client(&self) -> Option<Arc<UserInfo>> {
+        let Self::Peer(peer) = self else { return None };
+        Some(peer.usage.shared_user().unwrap_or_else(|| {
+            let name = format!("network:{}", daemon::addresses::network(peer.address.ip()));
+            Arc::new(UserInfo { name, ..UserInfo::default() })
+        }))
+    }
+
+    /// Counts a request with its method, URL and decoded query as memory of the connection, until the returned value is dropped.
+    fn hold(&self, method: &Method, uri: &Uri, query_bytes: usize) -> Option<HeldBytes> {
         let authority_bytes = uri.authority().map_or(0, |authority| authority.as_str().len());
         let url_bytes = authority_bytes + uri.path_and_query().map_or(0, |url| url.as_str().len());
-        self.hold_bytes(REQUEST_BYTES + method.as_str().len() + url_bytes + info.query().memory_bytes())
+        self.hold_bytes(REQUEST_BYTES + method.as_str().len() + url_bytes + query_bytes)
     }
 
     fn hold_bytes(&self, bytes: usize) -> Option<HeldBytes> {
@@ -145,7 +158,8 @@ impl App {
         let outcome = {
             // Pinned, so that the spans do not copy the future.
             let filtered = pin!(self.filtered(&caller, &id, request));
-            filtered.instrument(tracing::debug_span!("filters")).instrument(tracing::debug_span!("http")).await
+            let measured = pin!(self.filter_time.measure_for(caller.client().as_ref(), filtered));
+            measured.instrument(tracing::debug_span!("filters")).instrument(tracing::debug_span!("http")).await
         };
         let mut response = outcome.unwrap_or_else(|status| respond::status(&status));
         if is_get && caller.reads_too_little() {
@@ -180,20 +194,24 @@ impl App {
         accept_limit::check(request.headers())?;
         // Removed, so that handlers cannot parse the URL differently from authorization.
         let mut uri = std::mem::take(request.uri_mut());
+        if cpu_use::needs_turn() {
+            uri = without_input_buffer(uri);
+            let _held = caller.hold(request.method(), &uri, 0);
+            cpu_use::wait_if_over_budget().await;
+        }
         let info = match RequestInfo::new(request.method(), &uri) {
             Ok(info) => info,
             Err(error @ BadPath::SpecialVerbAlone) => return Ok(unreadable(uri.path(), &error)),
             Err(error) => return Err(Status::bad_request(error.to_string())),
         };
-        let _held = caller.hold(request.method(), &uri, &info);
+        let _held = caller.hold(request.method(), &uri, info.query().memory_bytes());
         let user = match caller {
             Caller::Local(user) => Ok((Arc::clone(user), None)),
             Caller::Peer(peer) => self.authenticator.authenticate(peer, &info, request.headers_mut()).await,
         };
         if info.has_long_selectors() {
             if let Ok((user, _)) = &user {
-                // Unlike the original, a copy keeps no input buffer while the request waits.
-                uri = Uri::try_from(uri.to_string()).unwrap_or(uri);
+                uri = without_input_buffer(uri);
                 Box::pin(self.registry.wait_for_turn(user)).await;
             } else {
                 info.ignore_selected_name();
@@ -504,6 +522,11 @@ fn unreadable(path: &str, error: &BadPath) -> Response<Body> {
 /// smuggling).
 fn is_ambiguous(headers: &HeaderMap) -> bool {
     headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH)
+}
+
+/// A copy of a URL for a request that waits. The original keeps an input buffer of its connection in memory.
+fn without_input_buffer(uri: Uri) -> Uri {
+    Uri::try_from(uri.to_string()).unwrap_or(uri)
 }
 
 #[cfg(test)]

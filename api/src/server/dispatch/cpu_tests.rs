@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::audit::{self, Mode};
-use crate::filters::authenticate::client_of;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use daemon::Supervisor;
 use serde_json::{Value, json};
@@ -107,37 +106,64 @@ async fn a_user_with_many_short_but_expensive_writes_must_take_turns() {
     assert_eq!(fixture.send(&busy, Method::POST, &url, Some(json!({"metadata": {"name": "c"}}))).await, 201);
 }
 
-#[tokio::test]
-async fn a_client_with_many_forged_tokens_must_take_turns() {
+fn connect(address: &str, user: Option<&str>) -> Arc<Peer> {
+    let peer = Arc::new(Peer::new(SocketAddr::new(address.parse().unwrap(), 1), Vec::new()));
+    user.inspect(|name| peer.usage.set_user(&tenant(name)));
+    peer
+}
+
+fn client_of(peer: &Arc<Peer>) -> Arc<UserInfo> {
+    Caller::Peer(Arc::clone(peer)).client().unwrap()
+}
+
+/// Checks that a flood of a request that gets 401 makes only its own client take turns.
+async fn check_flood(request: impl Fn() -> ::http::request::Builder) {
     let fixture = Fixture::start().await;
-    let (app, cpu_use) = (fixture.server.app(), &fixture.server.app().authenticator.cpu_use);
-    let header = json!({"alg": "ES256", "padding": vec![[0]; 2_000]}).to_string();
-    let token = [header.as_bytes(), b"{}", &[1; 64]].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
+    let (app, filter_time) = (fixture.server.app(), &fixture.server.app().filter_time);
     let send = async |peer: &Arc<Peer>| {
-        let request = Request::get("/api").header("authorization", format!("Bearer {token}"));
-        let request = request.body(RequestBody::default()).unwrap();
+        let request = request().body(RequestBody::default()).unwrap();
         assert_eq!(Service::serve(Arc::clone(app), Arc::clone(peer), request).await.status(), 401);
     };
-    let connect = |host: u8, user: Option<&str>| {
-        let peer = Arc::new(Peer::new(SocketAddr::from(([192, 0, 2, host], 1)), Vec::new()));
-        user.inspect(|name| peer.usage.set_user(&tenant(name)));
-        peer
-    };
     for (busy, same, other) in [
-        (connect(1, None), connect(1, None), connect(2, None)),
-        (connect(3, Some("busy")), connect(4, Some("busy")), connect(3, Some("idle"))),
+        (connect("2001:db8::1", None), connect("2001:db8::2", None), connect("2001:db8:1::1", None)),
+        (connect("192.0.2.1", Some("busy")), connect("192.0.2.2", Some("busy")), connect("192.0.2.1", Some("idle"))),
     ] {
         let mut requests = 0..REQUESTS_MAX;
-        while !cpu_use.is_exceeded(&client_of(&busy)) {
-            requests.next().expect("the tokens are charged");
+        while !filter_time.is_exceeded(&client_of(&busy)) {
+            requests.next().expect("the requests are charged");
             send(&busy).await;
         }
         tokio::time::pause();
-        cpu_use.charge(&client_of(&busy), Duration::from_secs(5));
+        filter_time.charge(&client_of(&busy), Duration::from_secs(5));
         for (peer, waits) in [(same, true), (other, false)] {
-            let _turn = cpu_use.take_turn(&client_of(&peer)).await;
+            let _turn = filter_time.take_turn(&client_of(&peer)).await;
             assert_eq!(tokio::time::timeout(Duration::from_millis(10), send(&peer)).await.is_err(), waits);
         }
         tokio::time::resume();
     }
+}
+
+#[tokio::test]
+async fn a_client_with_many_forged_tokens_must_take_turns() {
+    let header = json!({"alg": "ES256", "padding": vec![[0]; 2_000]}).to_string();
+    let token = [header.as_bytes(), b"{}", &[1; 64]].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
+    check_flood(|| Request::get("/api").header("authorization", format!("Bearer {token}"))).await;
+}
+
+#[tokio::test]
+async fn a_client_with_many_long_queries_must_take_turns() {
+    check_flood(|| Request::get(format!("/api?{}", "+&".repeat(9_000)))).await;
+}
+
+#[tokio::test]
+async fn a_request_that_waits_for_its_first_turn_counts_as_memory_and_keeps_no_input_buffer() {
+    let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
+    let app = fixture.server.app();
+    tokio::time::pause();
+    app.filter_time.charge(&client_of(&peer), Duration::from_secs(5));
+    let buffer = bytes::Bytes::from(b"https://localhost/api".to_vec());
+    let request = Request::get(Uri::from_maybe_shared(buffer.clone()).unwrap()).body(RequestBody::default()).unwrap();
+    let mut response = Box::pin(Arc::clone(app).respond(Caller::Peer(Arc::clone(&peer)), Box::new(request)));
+    assert!(futures::poll!(&mut response).is_pending());
+    assert!(buffer.is_unique() && peer.usage.memory_bytes() >= REQUEST_BYTES);
 }
