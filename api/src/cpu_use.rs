@@ -31,7 +31,7 @@ pub(crate) struct CpuUse {
     free_per_poll: Duration,
     /// By [`UserInfo::owner`]. Recovered budgets are removed when a user is added.
     budgets: RwLock<HashMap<String, CpuBudget>>,
-    /// The waiting requests count as memory of their connections, which bounds these queues.
+    /// Seats and the limits of connections bound these queues.
     turns: Turns<1, { usize::MAX }>,
 }
 

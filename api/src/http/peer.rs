@@ -5,6 +5,7 @@ use crate::http::usage::Usage;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The client of a connection. All requests of the connection share it.
 #[derive(Debug)]
@@ -15,6 +16,8 @@ pub struct Peer {
     /// The result of verifying the chain, so that this happens once per connection.
     pub(crate) identity: CachedIdentity,
     pub(crate) usage: Arc<Usage>,
+    /// True after a request has run without a turn, although its client was over the CPU budget.
+    pub(crate) has_skipped_turn: AtomicBool,
 }
 
 impl Peer {
@@ -23,6 +26,6 @@ impl Peer {
     }
 
     pub(crate) fn accepted(address: SocketAddr, chain: Vec<CertificateDer<'static>>, usage: Arc<Usage>) -> Self {
-        Self { address, chain, identity: CachedIdentity::default(), usage }
+        Self { address, chain, identity: CachedIdentity::default(), usage, has_skipped_turn: AtomicBool::new(false) }
     }
 }

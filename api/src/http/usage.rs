@@ -550,7 +550,7 @@ impl Drop for Running {
 }
 
 /// The length of all names and values.
-pub(super) fn text_bytes(headers: &HeaderMap) -> usize {
+pub(crate) fn text_bytes(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum()
 }
 

@@ -52,7 +52,7 @@ struct State {
     for_next_poll: Cell<Option<Permits>>,
 }
 
-/// Runs a write whose deadline is `end`. Outside of it, [`mark_as_large`] and [`WriteThreads::enter`] do nothing.
+/// Runs a write whose deadline is `end`. Outside of it, [`mark_as_large`] does nothing.
 pub(crate) fn run<F: Future>(end: Instant, mut write: Pin<&mut F>) -> impl Future<Output = F::Output> {
     let polls = poll_fn(move |cx| {
         let permits = WRITE.with(|state| state.for_next_poll.take());
@@ -99,7 +99,7 @@ impl WriteThreads {
     /// within the timeout of a webhook, whose expiry can admit the object. Claimed addresses and ports stay reserved.
     ///
     /// # Errors
-    /// 504 at the deadline of the request.
+    /// 504 if a large write has no thread at the deadline of the request.
     pub(crate) async fn enter(&self, owner: &str) -> Result<(), Status> {
         if NO_WAIT.try_get().is_ok() {
             return Ok(());

@@ -17,7 +17,7 @@ use crate::filters::{
 use crate::handlers::{self, Handlers};
 use crate::health::Health;
 use crate::http::connection::{Service, UNREAD_BYTES_MAX};
-use crate::http::usage::HeldBytes;
+use crate::http::usage::{self, HeldBytes};
 use crate::http::{Body, Peer, RequestBody, RequestContext, respond};
 use crate::metrics::{self, Labels};
 use crate::outbound::turns::Turns;
@@ -41,12 +41,14 @@ use tracing::Instrument;
 
 /// Approximate memory of a request that waits for authentication, for seats or for another machine, without its parts of variable size.
 const REQUEST_BYTES: usize = 8 * 1024;
+/// Longest URL and headers with which a request may skip its turn; see [`Caller::skips_turn`].
+const SHORT_HEAD_BYTES_MAX: usize = 4096;
 /// Time of each poll of the filters that is not charged. It is enough for an ordinary request, but not for the signature of a token.
 pub(super) const FILTERS_FREE_PER_POLL: Duration = Duration::from_micros(40);
 
 /// The state that all requests share: filters, handlers, discovery and health.
 pub struct App {
-    /// The time that requests take outside of [`Self::measured`], by [`Caller::client`]. It includes those that fail authentication.
+    /// The time that requests take before and after their handlers, by [`Caller::client`]. It includes those that fail authentication.
     pub(crate) filter_time: Arc<CpuUse>,
     pub(crate) authenticator: Authenticator,
     /// `None` without an audit policy.
@@ -125,6 +127,13 @@ impl Caller {
         }))
     }
 
+    /// True once per connection, for a short request. So a new client can authenticate although it shares the address of an attacker.
+    fn skips_turn(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+        let Self::Peer(peer) = self else { return false };
+        let url_bytes = uri.path_and_query().map_or(0, |url| url.as_str().len());
+        url_bytes + usage::text_bytes(headers) <= SHORT_HEAD_BYTES_MAX && !peer.has_skipped_turn.swap(true, Relaxed)
+    }
+
     /// Counts a request with its method, URL and decoded query as memory of the connection, until the returned value is dropped.
     fn hold(&self, method: &Method, uri: &Uri, query_bytes: usize) -> Option<HeldBytes> {
         let authority_bytes = uri.authority().map_or(0, |authority| authority.as_str().len());
@@ -194,7 +203,7 @@ impl App {
         accept_limit::check(request.headers())?;
         // Removed, so that handlers cannot parse the URL differently from authorization.
         let mut uri = std::mem::take(request.uri_mut());
-        if cpu_use::needs_turn() {
+        if cpu_use::needs_turn() && !caller.skips_turn(&uri, request.headers()) {
             uri = without_input_buffer(uri);
             let _held = caller.hold(request.method(), &uri, 0);
             cpu_use::wait_if_over_budget().await;
@@ -264,7 +273,7 @@ impl App {
                 if self.handlers.extension(&cx).is_some() {
                     request.headers_mut().insert(audit_id::AUDIT_ID, id.clone());
                 }
-                self.measured(Arc::new(cx), &user, started, request).await
+                self.unblocked(Arc::new(cx), &user, started, request).await
             }
             Err(status) => unsniffed(respond::status(&status)),
         };
@@ -290,21 +299,10 @@ impl App {
         }
     }
 
-    /// Runs a request, and charges its CPU time to its user.
-    async fn measured(
-        self: &Arc<Self>,
-        cx: Arc<RequestContext>,
-        sender: &Arc<UserInfo>,
-        started: Instant,
-        request: BoxedRequest,
-    ) -> Response<Body> {
-        self.registry.cpu_use.measure(&cx, pin!(self.unblocked(&cx, sender, started, request))).await
-    }
-
     /// Runs a request, unless an administrator has blocked its `sender` or the user that the sender impersonates.
     async fn unblocked(
         self: &Arc<Self>,
-        cx: &Arc<RequestContext>,
+        cx: Arc<RequestContext>,
         sender: &Arc<UserInfo>,
         started: Instant,
         request: BoxedRequest,
@@ -324,10 +322,10 @@ impl App {
         if let (Some(permit), Some(connection)) = (&permit, &cx.connection) {
             connection.permits.add(permit);
         }
-        let labels = self.labels(cx);
-        let pending = metrics::Pending::new(cx, labels, started);
+        let labels = self.labels(&cx);
+        let pending = metrics::Pending::new(&cx, labels, started);
         let response =
-            blocked::unless_revoked(&mut permit, info, pin!(self.limited(Arc::clone(cx), labels, request))).await;
+            blocked::unless_revoked(&mut permit, info, pin!(self.limited(Arc::clone(&cx), labels, request))).await;
         pending.finish(response.status().as_u16());
         response.map(|body| body.permitted(permit))
     }
@@ -382,18 +380,24 @@ impl App {
             slot.begin_stream();
         }
         let left = limit.map(|limit| limit.saturating_sub(slot.waited()));
-        let handler = pin!(async {
-            // Health checks take no turn, because all anonymous clients share one budget.
-            if !authorize::is_health_or_version(cx.info.path()) {
-                cpu_use::wait_if_over_budget().await;
-            }
-            self.authorized(cx, request).await
-        });
-        let response = contain::read(left, handler).await;
+        let response = contain::read(left, pin!(self.measured_read(cx, request))).await;
         slot.begin_stream();
         // A rejected watch has a whole body. It must not count as a watch until its client reads that.
         let is_stream = limit.is_none() && !response.body().is_whole();
         Ok(response.map(|body| if is_stream { body.long_running(slot) } else { body.ready(slot) }))
+    }
+
+    /// Runs a read within the CPU budget of its user. Health checks stay in [`Self::filter_time`], because all anonymous clients
+    /// would share one budget.
+    async fn measured_read(&self, cx: &RequestContext, request: BoxedRequest) -> Response<Body> {
+        let is_health = authorize::is_health_or_version(cx.info.path());
+        let handler = pin!(async {
+            if !is_health {
+                cpu_use::wait_if_over_budget().await;
+            }
+            self.authorized(cx, request).await
+        });
+        if is_health { handler.await } else { self.registry.cpu_use.measure(cx, handler).await }
     }
 
     /// Runs a write. It takes its capacity when its body is complete, and keeps it until it ends, even if its client

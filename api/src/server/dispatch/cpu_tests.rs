@@ -52,7 +52,7 @@ impl Fixture {
         let request = Request::builder().method(method).uri(url).header("accept", TABLE).body(body).unwrap();
         let mut cx = RequestContext::new(RequestInfo::new(request.method(), request.uri()).unwrap(), Arc::clone(user));
         cx.connection = Some(Arc::default());
-        self.server.app().measured(Arc::new(cx), user, Instant::now(), Box::new(request)).await.status().as_u16()
+        self.server.app().unblocked(Arc::new(cx), user, Instant::now(), Box::new(request)).await.status().as_u16()
     }
 
     fn registry(&self) -> &Registry {
@@ -116,13 +116,13 @@ fn client_of(peer: &Arc<Peer>) -> Arc<UserInfo> {
     Caller::Peer(Arc::clone(peer)).client().unwrap()
 }
 
-/// Checks that a flood of a request that gets 401 makes only its own client take turns.
-async fn check_flood(request: impl Fn() -> ::http::request::Builder) {
+/// Checks that a flood of a request without valid credentials makes only its own client take turns.
+async fn check_flood(code: u16, request: impl Fn() -> ::http::request::Builder) {
     let fixture = Fixture::start().await;
     let (app, filter_time) = (fixture.server.app(), &fixture.server.app().filter_time);
     let send = async |peer: &Arc<Peer>| {
         let request = request().body(RequestBody::default()).unwrap();
-        assert_eq!(Service::serve(Arc::clone(app), Arc::clone(peer), request).await.status(), 401);
+        assert_eq!(Service::serve(Arc::clone(app), Arc::clone(peer), request).await.status(), code);
     };
     for (busy, same, other) in [
         (connect("2001:db8::1", None), connect("2001:db8::2", None), connect("2001:db8:1::1", None)),
@@ -147,12 +147,31 @@ async fn check_flood(request: impl Fn() -> ::http::request::Builder) {
 async fn a_client_with_many_forged_tokens_must_take_turns() {
     let header = json!({"alg": "ES256", "padding": vec![[0]; 2_000]}).to_string();
     let token = [header.as_bytes(), b"{}", &[1; 64]].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join(".");
-    check_flood(|| Request::get("/api").header("authorization", format!("Bearer {token}"))).await;
+    check_flood(401, || Request::get("/api").header("authorization", format!("Bearer {token}"))).await;
 }
 
 #[tokio::test]
 async fn a_client_with_many_long_queries_must_take_turns() {
-    check_flood(|| Request::get(format!("/api?{}", "+&".repeat(9_000)))).await;
+    check_flood(401, || Request::get(format!("/api?{}", "+&".repeat(9_000)))).await;
+}
+
+#[tokio::test]
+async fn a_client_with_many_expensive_health_checks_must_take_turns() {
+    check_flood(200, || Request::get(format!("/livez?exclude={}", "\u{85}".repeat(20_000)))).await;
+}
+
+#[tokio::test]
+async fn only_the_first_short_request_of_a_connection_skips_its_turn() {
+    let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
+    let app = fixture.server.app();
+    tokio::time::pause();
+    app.filter_time.charge(&client_of(&peer), Duration::from_secs(5));
+    let _turn = app.filter_time.take_turn(&client_of(&peer)).await;
+    for (bytes, waits) in [(SHORT_HEAD_BYTES_MAX, true), (1, false), (1, true)] {
+        let request = Request::get("/livez/ping").header("x", "x".repeat(bytes)).body(RequestBody::default()).unwrap();
+        let response = Service::serve(Arc::clone(app), Arc::clone(&peer), request);
+        assert_eq!(tokio::time::timeout(Duration::from_millis(10), response).await.is_err(), waits, "{bytes}");
+    }
 }
 
 #[tokio::test]
@@ -161,6 +180,7 @@ async fn a_request_that_waits_for_its_first_turn_counts_as_memory_and_keeps_no_i
     let app = fixture.server.app();
     tokio::time::pause();
     app.filter_time.charge(&client_of(&peer), Duration::from_secs(5));
+    peer.has_skipped_turn.store(true, Relaxed);
     let buffer = bytes::Bytes::from(b"https://localhost/api".to_vec());
     let request = Request::get(Uri::from_maybe_shared(buffer.clone()).unwrap()).body(RequestBody::default()).unwrap();
     let mut response = Box::pin(Arc::clone(app).respond(Caller::Peer(Arc::clone(&peer)), Box::new(request)));
