@@ -294,9 +294,9 @@ impl Cache {
         }
     }
 
-    pub(crate) fn has_changes(&self, subscription: &Subscription) -> bool {
+    pub(crate) fn pending_changes(&self, subscription: &Subscription) -> u64 {
         let mut inner = self.inner.lock();
-        inner.epoch == subscription.epoch && inner.window.has_changes(&subscription.cursor)
+        if inner.epoch == subscription.epoch { inner.window.pending_changes(&subscription.cursor) } else { 0 }
     }
 
     /// Takes the next changes. If there are none, also returns the revision up to which the watcher has now seen everything.

@@ -42,8 +42,8 @@ const FRUITLESS_STEPS_MAX: usize = 64;
 /// Limit for the work between two yields of the task. Each step and each change counts once per condition of
 /// the watch's selectors. At the limit, the watch waits for a turn.
 const TURN_CONDITIONS_MAX: usize = 500;
-/// An idle watch with more conditions waits for a turn before it matches a new change, because one write can wake thousands of watches.
-const BRIEF_CONDITIONS_MAX: usize = 32;
+/// An idle watch waits for a turn if its new changes need more checks of conditions, because one write can wake thousands of watches.
+const BRIEF_CONDITIONS_MAX: u64 = 32;
 
 /// An open watch. Dropping it ends it.
 pub struct Watch {
@@ -256,10 +256,11 @@ impl Watch {
         Poll::Pending
     }
 
-    /// True if the cache has new changes, and the selectors exceed [`BRIEF_CONDITIONS_MAX`].
+    /// True if the number of new changes times that of the conditions in the selectors exceeds [`BRIEF_CONDITIONS_MAX`].
     fn has_costly_changes(&self) -> bool {
         let (State::Live(subscription), Some(cache)) = (&self.state, &self.source.cache) else { return false };
-        self.source.scope.predicate.selector_conditions() > BRIEF_CONDITIONS_MAX && cache.has_changes(subscription)
+        let conditions = self.source.scope.predicate.selector_conditions() as u64;
+        conditions > 0 && conditions * cache.pending_changes(subscription) > BRIEF_CONDITIONS_MAX
     }
 
     /// One step of the state machine. Returns `true` after progress and `false` at the end.

@@ -165,8 +165,8 @@ impl Window {
         self.topics.leave(cursor.topic, cursor.armed)
     }
 
-    pub(crate) fn has_changes(&mut self, cursor: &Cursor) -> bool {
-        cursor.next < self.topics.topic(cursor.topic).end()
+    pub(crate) fn pending_changes(&mut self, cursor: &Cursor) -> u64 {
+        self.topics.topic(cursor.topic).end().saturating_sub(cursor.next)
     }
 
     /// Moves up to `wanted` changes to `taken`, which must be empty. Takes whole revisions, unless the next one alone has more

@@ -255,7 +255,7 @@ async fn only_a_few_watches_of_a_namespace_scan_before_other_tasks_run() {
 #[tokio::test]
 async fn an_idle_watch_with_a_long_selector_waits_for_a_turn_before_it_matches_a_change() {
     let fixture = Fixture::cached();
-    for (conditions, waits) in [(1, false), (200, true)] {
+    for (conditions, changes, waits) in [(1, 1, false), (200, 1, true), (16, 2, false), (15, 3, true)] {
         let first = fixture.create(&format!("first-{conditions}")).await;
         fixture.pods.catch_up().await.unwrap();
         let selector: Vec<String> = (0..conditions).map(|label| format!("!l{label}")).collect();
@@ -264,13 +264,15 @@ async fn an_idle_watch_with_a_long_selector_waits_for_a_turn_before_it_matches_a
         let (mut watch, mut items) = (fixture.watch_with(WatchOptions { start, ..options }).await, Vec::new());
         let mut batch = std::future::poll_fn(|context| watch.poll_batch(context, &mut items));
         assert!(futures::poll!(&mut batch).is_pending());
-        fixture.create(&format!("second-{conditions}")).await;
+        for change in 0..changes {
+            fixture.create(&format!("new-{conditions}-{change}")).await;
+        }
         fixture.pods.catch_up().await.unwrap();
         assert_eq!(futures::poll!(&mut batch).is_pending(), waits, "{conditions} conditions");
         if waits {
             batch.await;
         }
-        assert_eq!(items.len(), 1);
+        assert_eq!(items.len(), changes);
     }
 }
 
