@@ -1,7 +1,9 @@
-//! Measures the CPU time that the requests of each user take on the threads that serve requests.
+//! Measures the CPU time that the requests of each client take on the threads that serve requests.
 //!
-//! Large requests take turns, but a size does not reveal every expensive request. So while a user is over the CPU budget, their small
-//! requests take turns, too. A turn only lets other tasks run first: on an idle server, the user can still use all threads.
+//! Large requests take turns, but a size does not reveal every expensive request. So while a client is over its CPU budget, its small
+//! requests take turns, too. A turn only lets other tasks run first: on an idle server, the client can still use all threads.
+//!
+//! A server has two instances: one for handlers, by user, and one for filters, by the user or network of the connection.
 //!
 //! The elapsed time of a poll stands for its CPU time. It is much cheaper to measure, and the thread serves no other request meanwhile.
 
@@ -36,7 +38,7 @@ pub(crate) struct CpuUse {
 }
 
 struct Request {
-    all: Arc<CpuUse>,
+    cpu_use: Arc<CpuUse>,
     user: Arc<UserInfo>,
     /// CPU time of the current poll within [`uncharged`].
     uncharged: Cell<Duration>,
@@ -58,15 +60,15 @@ impl CpuUse {
         self.measure_for(cx.connection.is_some().then_some(&cx.user), work)
     }
 
-    /// Charges the polls of `work` to a user, unless there is none or it is an administrator. If this is part of other measured work, that
-    /// is not charged for it.
+    /// Charges the polls of `work` to a user, unless there is none or it is an administrator. An enclosing measurement is not charged
+    /// for this time.
     pub(crate) fn measure_for<'a, F: Future>(
         self: &Arc<Self>,
         user: Option<&Arc<UserInfo>>,
         mut work: Pin<&'a mut F>,
     ) -> impl Future<Output = F::Output> + use<'a, F> {
         let request = user.filter(|user| !user.in_group(MASTERS)).map(|user| Request {
-            all: Arc::clone(self),
+            cpu_use: Arc::clone(self),
             user: Arc::clone(user),
             uncharged: Cell::default(),
             has_turn: Cell::default(),
@@ -93,7 +95,12 @@ impl CpuUse {
         budgets.entry(user.owner().to_owned()).or_default().charge(cpu_time, CLIENT_PART);
     }
 
-    pub(crate) fn is_exceeded(&self, user: &UserInfo) -> bool {
+    #[cfg(test)]
+    pub(crate) fn was_charged(&self, user: &UserInfo) -> bool {
+        self.budgets.read().contains_key(user.owner())
+    }
+
+    fn is_exceeded(&self, user: &UserInfo) -> bool {
         self.budgets.read().get(user.owner()).is_some_and(CpuBudget::is_exceeded)
     }
 
@@ -112,18 +119,19 @@ pub(crate) async fn wait_if_over_budget() {
     if !needs_turn() {
         return;
     }
-    let Some((all, user)) = with_request(|request| (Arc::clone(&request.all), Arc::clone(&request.user))) else {
+    let Some((cpu_use, user)) = with_request(|request| (Arc::clone(&request.cpu_use), Arc::clone(&request.user)))
+    else {
         return;
     };
     // Boxed, because it would enlarge the futures of all requests.
-    let _turn = Box::pin(all.take_turn(&user)).await;
+    let _turn = Box::pin(cpu_use.take_turn(&user)).await;
     tokio::task::yield_now().await;
     with_request(|request| request.has_turn.set(true));
 }
 
 /// True if [`wait_if_over_budget`] would wait.
 pub(crate) fn needs_turn() -> bool {
-    with_request(|request| !request.has_turn.get() && request.all.is_exceeded(&request.user)).unwrap_or(false)
+    with_request(|request| !request.has_turn.get() && request.cpu_use.is_exceeded(&request.user)).unwrap_or(false)
 }
 
 /// Runs `work` without charging it, as when another thread serves the requests meanwhile.
@@ -144,8 +152,8 @@ fn with_request<T>(read: impl FnOnce(&Request) -> T) -> Option<T> {
 impl Request {
     fn end_poll(&self, cpu_time: Duration) {
         self.has_turn.set(false);
-        if let Some(cost) = cpu_time.checked_sub(self.uncharged.take() + self.all.free_per_poll) {
-            self.all.charge(&self.user, cost);
+        if let Some(cost) = cpu_time.checked_sub(self.uncharged.take() + self.cpu_use.free_per_poll) {
+            self.cpu_use.charge(&self.user, cost);
         }
     }
 }

@@ -81,7 +81,8 @@ pub struct Registry {
     name_generator: fn(&str) -> String,
     /// Memory of the decoded objects of all requests.
     memory: Memory,
-    pub(crate) cpu_use: Arc<CpuUse>,
+    /// The time that the handlers of each user take.
+    pub(crate) handler_cpu: Arc<CpuUse>,
     lane: Lane,
     pub(crate) write_threads: WriteThreads,
     /// Lets the watches of a user generate one frame of tables at a time.
@@ -121,7 +122,7 @@ impl Registry {
             large_table_turns: WatchTurns::default(),
             stream_turns: WatchTurns::default(),
             parse_turns: WatchTurns::default(),
-            cpu_use: Arc::new(CpuUse::new(FREE_PER_POLL)),
+            handler_cpu: Arc::new(CpuUse::new(FREE_PER_POLL)),
             lane: Lane::default(),
             write_threads: WriteThreads::default(),
         }

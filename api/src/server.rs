@@ -209,7 +209,7 @@ async fn start_server(config: Config, supervisor: &Supervisor) -> Result<Handle,
     let streams = CancellationToken::new();
     let health = Health::new(checks::all(storage, &hooks, &shutdown));
     let app = Arc::new(App {
-        filter_time: Arc::new(CpuUse::new(dispatch::FILTERS_FREE_PER_POLL)),
+        filter_cpu: Arc::new(CpuUse::new(dispatch::FILTERS_FREE_PER_POLL)),
         authenticator: Authenticator { certificates: Verifier::new(&client_ca)?, tokens: Arc::clone(&tokens) },
         audit,
         authorizer,

@@ -34,7 +34,7 @@ async fn an_expensive_request_exceeds_only_the_budget_of_its_namespace_until_it_
     tokio::time::advance(Duration::from_secs(5)).await;
     assert!(!takes_turn(&all, &same).await);
     all.charge(&UserInfo::new("jane", ["g"]), EXPENSIVE);
-    assert!(!all.budgets.read().contains_key(first.user.owner()), "a recovered budget is removed");
+    assert!(!all.was_charged(&first.user), "a recovered budget is removed");
 }
 
 #[tokio::test(start_paused = true)]

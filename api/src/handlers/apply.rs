@@ -65,7 +65,7 @@ impl Call<'_> {
                         }
                         None => kind.apply(&cx, live, &config, force)?,
                     };
-                    // The configuration can clear the name. `may_create` checks that of a new object.
+                    // The configuration can clear the name. For a new object, `may_create` checks the name.
                     if live.is_some() {
                         self.check_name(&object)?;
                     }

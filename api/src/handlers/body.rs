@@ -40,7 +40,7 @@ impl Call<'_> {
         self.return_to_thread().await
     }
 
-    /// See [`write_threads::WriteThreads::enter`].
+    /// Waits for a thread if the write is large and has none, or for a turn if it is small and its user is over the CPU budget.
     pub(super) async fn return_to_thread(&self) -> Result<(), Status> {
         self.registry().write_threads.enter(self.cx.user.queue_owner(self.cx.info.namespace())).await
     }

@@ -2,6 +2,7 @@
 
 use super::Call;
 use super::kubelets::{AskError, Endpoint, Kubelets, RESPONSE_TIMEOUT, error_text};
+use crate::cpu_use;
 use crate::http::{Body, respond};
 use crate::registry::lane::BRIEF_OBJECT_BYTES_MAX;
 use ::http::header::{CONTENT_TYPE, HeaderValue};
@@ -87,6 +88,7 @@ impl Call<'_> {
         let read = || store.get(kind.scope(self.namespace()), name, ReadRevision::Consistent);
         let stored = read().await.map_err(failed)?;
         if stored.json_bytes_max() <= BRIEF_OBJECT_BYTES_MAX {
+            cpu_use::wait_if_over_budget().await;
             return stored.decode().map(|object| pick(&object)).map_err(failed);
         }
         // Requests that wait must not each keep another version of the object in memory.

@@ -49,7 +49,7 @@ pub(super) const FILTERS_FREE_PER_POLL: Duration = Duration::from_micros(40);
 /// The state that all requests share: filters, handlers, discovery and health.
 pub struct App {
     /// The time that requests take before and after their handlers, by [`Caller::client`]. It includes those that fail authentication.
-    pub(crate) filter_time: Arc<CpuUse>,
+    pub(crate) filter_cpu: Arc<CpuUse>,
     pub(crate) authenticator: Authenticator,
     /// `None` without an audit policy.
     pub(crate) audit: Option<Arc<Audit>>,
@@ -167,7 +167,7 @@ impl App {
         let outcome = {
             // Pinned, so that the spans do not copy the future.
             let filtered = pin!(self.filtered(&caller, &id, request));
-            let measured = pin!(self.filter_time.measure_for(caller.client().as_ref(), filtered));
+            let measured = pin!(self.filter_cpu.measure_for(caller.client().as_ref(), filtered));
             measured.instrument(tracing::debug_span!("filters")).instrument(tracing::debug_span!("http")).await
         };
         let mut response = outcome.unwrap_or_else(|status| respond::status(&status));
@@ -387,7 +387,7 @@ impl App {
         Ok(response.map(|body| if is_stream { body.long_running(slot) } else { body.ready(slot) }))
     }
 
-    /// Runs a read within the CPU budget of its user. Health checks stay in [`Self::filter_time`], because all anonymous clients
+    /// Runs a read within the CPU budget of its user. Health checks stay in [`Self::filter_cpu`], because all anonymous clients
     /// would share one budget.
     async fn measured_read(&self, cx: &RequestContext, request: BoxedRequest) -> Response<Body> {
         let is_health = authorize::is_health_or_version(cx.info.path());
@@ -397,7 +397,7 @@ impl App {
             }
             self.authorized(cx, request).await
         });
-        if is_health { handler.await } else { self.registry.cpu_use.measure(cx, handler).await }
+        if is_health { handler.await } else { self.registry.handler_cpu.measure(cx, handler).await }
     }
 
     /// Runs a write. It takes its capacity when its body is complete, and keeps it until it ends, even if its client
@@ -426,7 +426,7 @@ impl App {
         let (app, cx) = (Arc::clone(self), Arc::clone(cx));
         cx.audit.iter().for_each(|audit| audit.leave_to_task());
         let write = async move {
-            let response = app.registry.cpu_use.measure(&cx, pin!(app.audited_write(&cx, end, request))).await;
+            let response = app.registry.handler_cpu.measure(&cx, pin!(app.audited_write(&cx, end, request))).await;
             // After the event is written, so that a slow disk cannot collect events of clients that have disconnected.
             drop(slot);
             response
@@ -441,8 +441,16 @@ impl App {
         end: tokio::time::Instant,
         request: BoxedRequest,
     ) -> Response<Body> {
+        let write = pin!(async {
+            // The body counts only as memory of its connection, so the wait ends when the connection closes.
+            let turn = usage::unless_closed(cx.connection.as_deref(), cpu_use::wait_if_over_budget());
+            if cpu_use::needs_turn() && Box::pin(turn).await.is_none() {
+                return deadline::exceeded();
+            }
+            self.authorized(cx, request).await
+        });
         // Catches panics, which are audited, too.
-        let response = contain::read(None, write_threads::run(end, pin!(self.authorized(cx, request)))).await;
+        let response = contain::read(None, write_threads::run(end, write)).await;
         let Some(audit) = &cx.audit else { return response };
         let bytes = response.body().whole().map_or(0, |body| body.len());
         let turn = self.wait_to_audit(&cx.user, audit.request_bytes() + bytes);

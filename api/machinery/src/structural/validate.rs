@@ -139,7 +139,7 @@ impl<'a> Walk<'a> {
                 if value.is_string() && lengths.end().saturating_mul(4) >= bytes as u64 =>
             {
                 if self.is_brief && !pattern.is_compiled() {
-                    // Exceeds the limit, so that the caller repeats the validation without it.
+                    // Exceeds the limit of steps, so that the caller repeats the validation in full.
                     1 + BRIEF_STEPS_MAX
                 } else {
                     1 + pattern.regex().map_or(0, |regex| regex.search_bytes(bytes)).max(bytes / STEP_BYTES)

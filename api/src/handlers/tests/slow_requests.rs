@@ -461,19 +461,23 @@ async fn requests_over_the_cpu_budget_take_a_further_turn_after_they_have_waited
     const YAML: &str = "application/yaml";
     let store = Arc::new(MemoryStore::new());
     let server = Server::on(Arc::clone(&store), |registry| registry).await;
-    let path = "/apis/apps/v1/namespaces/default/deployments";
-    server.post(path, &super::deployment("a")).await.expect(201);
+    let (deployments, pods) = ("/apis/apps/v1/namespaces/default/deployments", "/api/v1/namespaces/default/pods");
+    server.post(deployments, &super::deployment("a")).await.expect(201);
+    let account = json!({"metadata": {"name": "default"}});
+    server.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    server.post(pods, &super::pod("a")).await.expect(201);
     store.delay_requests();
-    let info = RequestInfo::from_parts(&Method::GET, path, "").expect("a path");
+    let info = RequestInfo::from_parts(&Method::GET, pods, "").expect("a path");
     let mut cx = RequestContext::new(info, Arc::new(crate::auth::UserInfo::new("busy", ["dev"])));
     cx.connection = Some(Arc::default());
-    let cpu_use = &server.handlers.registry().cpu_use;
-    for (method, rest, accept, waits) in [
-        (Method::GET, "/a", "application/json", false),
-        (Method::GET, "/a/scale", "application/json", true),
-        (Method::GET, "", YAML, true),
-        (Method::PATCH, "/a/scale", "application/json", true),
-        (Method::DELETE, "/a?propagationPolicy=Orphan", YAML, true),
+    let cpu_use = &server.handlers.registry().handler_cpu;
+    for (method, path, rest, accept, waits) in [
+        (Method::GET, deployments, "/a", "application/json", false),
+        (Method::GET, deployments, "/a/scale", "application/json", true),
+        (Method::GET, deployments, "", YAML, true),
+        (Method::PATCH, deployments, "/a/scale", "application/json", true),
+        (Method::DELETE, deployments, "/a?propagationPolicy=Orphan", YAML, true),
+        (Method::GET, pods, "/a/log", "*/*", true),
     ] {
         let path = format!("{path}{rest}");
         let headers = [("accept", accept), ("content-type", "application/merge-patch+json")];

@@ -8,11 +8,10 @@ use serde_json::{Value, json};
 
 const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
-/// Bounds the loops that send requests until the budget is exceeded.
-const REQUESTS_MAX: usize = 10_000;
 
 struct Fixture {
     server: crate::server::Handle,
+    connection: Arc<usage::Usage>,
     _running: (tempfile::TempDir, Supervisor),
 }
 
@@ -30,7 +29,7 @@ impl Fixture {
     async fn start() -> Self {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
         let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
-        let this = Self { server, _running: (folder, supervisor) };
+        let this = Self { server, connection: Arc::default(), _running: (folder, supervisor) };
         let admin = Arc::new(UserInfo::new("admin", ["system:masters"]));
         let binding = json!({"metadata": {"name": "tenants"}, "subjects": [{"kind": "Group", "name": "tenants"}],
             "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
@@ -51,7 +50,7 @@ impl Fixture {
         let body = body.map_or_else(RequestBody::default, |body| RequestBody::boxed(Body::full(body.to_string())));
         let request = Request::builder().method(method).uri(url).header("accept", TABLE).body(body).unwrap();
         let mut cx = RequestContext::new(RequestInfo::new(request.method(), request.uri()).unwrap(), Arc::clone(user));
-        cx.connection = Some(Arc::default());
+        cx.connection = Some(Arc::clone(&self.connection));
         self.server.app().unblocked(Arc::new(cx), user, Instant::now(), Box::new(request)).await.status().as_u16()
     }
 
@@ -59,22 +58,18 @@ impl Fixture {
         &self.server.app().registry
     }
 
-    /// Repeats a request until its user is over the budget.
+    /// Checks that an expensive request is charged, and then exceeds the budget of its user.
     async fn exhaust(&self, user: &Arc<UserInfo>, method: Method, url: &str, body: Option<Value>) {
-        for _ in 0..REQUESTS_MAX {
-            assert!(self.send(user, method.clone(), url, body.clone()).await < 300);
-            if self.registry().cpu_use.is_exceeded(user) {
-                // From here on, no request is charged, and the budget does not recover before the test ends.
-                tokio::time::pause();
-                return self.registry().cpu_use.charge(user, Duration::from_secs(5));
-            }
-        }
-        panic!("{method} {url} is not charged");
+        assert!(self.send(user, method.clone(), url, body).await < 300);
+        assert!(self.registry().handler_cpu.was_charged(user), "{method} {url}");
+        // From here on, no request is charged, and the budget does not recover before the test ends.
+        tokio::time::pause();
+        self.registry().handler_cpu.charge(user, Duration::from_secs(5));
     }
 
     /// Returns true if a request cannot end while another one has the turn of its user.
     async fn waits(&self, user: &Arc<UserInfo>, method: Method, url: &str, body: Option<Value>) -> bool {
-        let _turn = self.registry().cpu_use.take_turn(user).await;
+        let _turn = self.registry().handler_cpu.take_turn(user).await;
         // The paused clock advances only when the request cannot go on.
         tokio::time::timeout(Duration::from_millis(10), self.send(user, method, url, body)).await.is_err()
     }
@@ -97,13 +92,24 @@ async fn a_user_with_many_short_but_expensive_writes_must_take_turns() {
     let url = format!("{POLICIES}?dryRun=All");
     fixture.exhaust(&busy, Method::POST, &url, Some(policy("b"))).await;
 
-    // This body fails when it is decoded, so the turn must come before.
-    assert!(fixture.waits(&busy, Method::POST, &url, Some(json!([]))).await);
-    assert!(!fixture.waits(&idle, Method::POST, &url, Some(json!([]))).await);
+    // Even the errors for options, which are checked before the body is read, can be long.
+    let invalid = format!("{POLICIES}?fieldManager=%01");
+    assert!(fixture.waits(&busy, Method::POST, &invalid, None).await);
+    assert!(!fixture.waits(&idle, Method::POST, &invalid, None).await);
 
-    // Other users can occupy all write threads, which must not stop the renewal of a Lease.
+    // A small write needs no write thread, so it cannot wait behind large ones.
     let _threads = write_threads::tests::occupy(&fixture.registry().write_threads, &busy.name).await;
     assert_eq!(fixture.send(&busy, Method::POST, &url, Some(json!({"metadata": {"name": "c"}}))).await, 201);
+}
+
+#[tokio::test]
+async fn a_write_stops_waiting_for_its_turn_when_its_connection_closes() {
+    let (fixture, busy, url) = (Fixture::start().await, tenant("busy"), format!("{POLICIES}?dryRun=All"));
+    fixture.exhaust(&busy, Method::POST, &url, Some(policy("b"))).await;
+    let _turn = fixture.registry().handler_cpu.take_turn(&busy).await;
+    fixture.connection.close();
+    let write = fixture.send(&busy, Method::POST, &url, Some(policy("d")));
+    assert_eq!(tokio::time::timeout(Duration::from_millis(10), write).await, Ok(504));
 }
 
 fn connect(address: &str, user: Option<&str>) -> Arc<Peer> {
@@ -116,10 +122,10 @@ fn client_of(peer: &Arc<Peer>) -> Arc<UserInfo> {
     Caller::Peer(Arc::clone(peer)).client().unwrap()
 }
 
-/// Checks that a flood of a request without valid credentials makes only its own client take turns.
+/// Checks that an expensive request without valid credentials is charged to its client, and that only this client takes turns.
 async fn check_flood(code: u16, request: impl Fn() -> ::http::request::Builder) {
     let fixture = Fixture::start().await;
-    let (app, filter_time) = (fixture.server.app(), &fixture.server.app().filter_time);
+    let (app, filter_cpu) = (fixture.server.app(), &fixture.server.app().filter_cpu);
     let send = async |peer: &Arc<Peer>| {
         let request = request().body(RequestBody::default()).unwrap();
         assert_eq!(Service::serve(Arc::clone(app), Arc::clone(peer), request).await.status(), code);
@@ -128,15 +134,13 @@ async fn check_flood(code: u16, request: impl Fn() -> ::http::request::Builder) 
         (connect("2001:db8::1", None), connect("2001:db8::2", None), connect("2001:db8:1::1", None)),
         (connect("192.0.2.1", Some("busy")), connect("192.0.2.2", Some("busy")), connect("192.0.2.1", Some("idle"))),
     ] {
-        let mut requests = 0..REQUESTS_MAX;
-        while !filter_time.is_exceeded(&client_of(&busy)) {
-            requests.next().expect("the requests are charged");
-            send(&busy).await;
-        }
+        send(&busy).await;
+        assert!(filter_cpu.was_charged(&client_of(&busy)));
+        assert!(!app.registry.handler_cpu.was_charged(&UserInfo::anonymous()), "no turn would follow");
         tokio::time::pause();
-        filter_time.charge(&client_of(&busy), Duration::from_secs(5));
+        filter_cpu.charge(&client_of(&busy), Duration::from_secs(5));
         for (peer, waits) in [(same, true), (other, false)] {
-            let _turn = filter_time.take_turn(&client_of(&peer)).await;
+            let _turn = filter_cpu.take_turn(&client_of(&peer)).await;
             assert_eq!(tokio::time::timeout(Duration::from_millis(10), send(&peer)).await.is_err(), waits);
         }
         tokio::time::resume();
@@ -165,8 +169,8 @@ async fn only_the_first_short_request_of_a_connection_skips_its_turn() {
     let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
     let app = fixture.server.app();
     tokio::time::pause();
-    app.filter_time.charge(&client_of(&peer), Duration::from_secs(5));
-    let _turn = app.filter_time.take_turn(&client_of(&peer)).await;
+    app.filter_cpu.charge(&client_of(&peer), Duration::from_secs(5));
+    let _turn = app.filter_cpu.take_turn(&client_of(&peer)).await;
     for (bytes, waits) in [(SHORT_HEAD_BYTES_MAX, true), (1, false), (1, true)] {
         let request = Request::get("/livez/ping").header("x", "x".repeat(bytes)).body(RequestBody::default()).unwrap();
         let response = Service::serve(Arc::clone(app), Arc::clone(&peer), request);
@@ -179,7 +183,7 @@ async fn a_request_that_waits_for_its_first_turn_counts_as_memory_and_keeps_no_i
     let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
     let app = fixture.server.app();
     tokio::time::pause();
-    app.filter_time.charge(&client_of(&peer), Duration::from_secs(5));
+    app.filter_cpu.charge(&client_of(&peer), Duration::from_secs(5));
     peer.has_skipped_turn.store(true, Relaxed);
     let buffer = bytes::Bytes::from(b"https://localhost/api".to_vec());
     let request = Request::get(Uri::from_maybe_shared(buffer.clone()).unwrap()).body(RequestBody::default()).unwrap();
