@@ -1,7 +1,7 @@
 //! Measures the CPU time that the requests of each client take on the threads that serve requests.
 //!
 //! Large requests take turns, but a size does not reveal every expensive request. So while a client is over its CPU budget, its small
-//! requests take turns, too. A turn only lets other tasks run first: on an idle server, the client can still use all threads.
+//! requests take turns, too. They then continue one by one, and other tasks run in between.
 //!
 //! A server has two instances: one for handlers, by user, and one for filters, by the user or network of the connection.
 //!
