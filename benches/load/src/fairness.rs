@@ -3,6 +3,7 @@
 //!
 //! The GETs run on a thread of their own, so that the decryption of the lists does not delay them in this program.
 
+mod backend;
 mod expensive;
 mod leases;
 pub(crate) mod users;
@@ -74,6 +75,9 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
         format!("--hollow-nodes={}", arguments.nodes),
         format!("--enable-priority-and-fairness={}", !arguments.no_priority_and_fairness),
     ];
+    if arguments.expensive == Some(Expensive::Proxies) {
+        crate::network::set_up().await?;
+    }
     let server = Server::start_with(&arguments.server, &flags).await?;
     let work = match arguments.expensive {
         Some(expensive) => format!("each send {} expensive requests at a time ({expensive:?})", expensive::STREAMS),
@@ -95,7 +99,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let (busy, request, streams) = match arguments.expensive {
         Some(expensive) => {
             let tenant = users::create_tenant(&server.target, &mut admins[0], expensive::NAMESPACE).await?;
-            (tenant, expensive.prepare(&mut admins[0]).await?, expensive::STREAMS)
+            (tenant, expensive.prepare(&mut admins[0], &mut drivers).await?, expensive::STREAMS)
         }
         None => (lister, Repeated::get(path.clone(), JSON), 1),
     };

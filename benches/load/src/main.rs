@@ -15,6 +15,7 @@ mod fanout;
 mod kubeconfig;
 mod kv;
 mod lines;
+mod network;
 mod objects;
 mod phase;
 mod replace;

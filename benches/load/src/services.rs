@@ -7,7 +7,7 @@ use crate::connection::{Connection, GO_STREAM_WINDOW_BYTES, JSON};
 use crate::phase::{Phase, Request};
 use crate::report::{Latencies, MEBIBYTE, compared_with_goal};
 use crate::server::{NAMESPACE, Server, ServerArguments};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -23,7 +22,6 @@ const CREATORS: usize = 16;
 const PORT: u16 = 8080;
 /// The measured Service alternates between these endpoints, which are addresses of this machine.
 const PROBES: [Ipv4Addr; 2] = [Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2)];
-const SETUP: &str = r#"[ -z "$(ip link show up)" ] && ip link set lo up && ip address add 192.0.2.1/24 dev lo"#;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CHANGE_MAX: Duration = Duration::from_secs(300);
 const GOAL_MILLISECONDS: f64 = 1000.0;
@@ -49,7 +47,7 @@ pub(crate) struct Arguments {
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
     let Arguments { services: count, endpoints, changes, proxy_mode, .. } = arguments;
-    ensure!(Command::new("sh").args(["-c", SETUP]).status().await?.success(), "run this with `sudo unshare --net`");
+    crate::network::set_up().await?;
     let server = Server::start_with_node(&arguments.server, &[format!("--proxy-mode={proxy_mode}")]).await?;
     println!(
         "services: 1 member, fsync on, {proxy_mode}; {count} Services with {endpoints} endpoints each; {changes} changes"

@@ -8,13 +8,14 @@ use bytes::Bytes;
 use clap::ValueEnum;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
+use tokio::task::JoinSet;
 
 /// The namespace of the busy user. The service accounts of one namespace share their limits.
 pub(super) const NAMESPACE: &str = "busy";
 /// Concurrent requests on each connection; the server allows no more.
 pub(super) const STREAMS: usize = 100;
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Expensive {
     /// Tables of a NetworkPolicy whose selector has 2,500 labels
     Reads,
@@ -22,6 +23,8 @@ pub(super) enum Expensive {
     Writes,
     /// Forged tokens of 4 KB, on connections that are already authenticated
     Tokens,
+    /// Proxy requests to a pod that sends 16,000 informational responses first; needs `sudo unshare --net`
+    Proxies,
 }
 
 /// The request that the busy user repeats.
@@ -43,8 +46,8 @@ impl Repeated {
 }
 
 impl Expensive {
-    /// Returns the request, and creates the object that it needs.
-    pub(super) async fn prepare(self, admin: &mut Connection) -> Result<Repeated> {
+    /// Returns the request, and creates the object that it needs. A pod runs in `tasks`.
+    pub(super) async fn prepare(self, admin: &mut Connection, tasks: &mut JoinSet<()>) -> Result<Repeated> {
         match self {
             Self::Reads => {
                 let path = format!("/apis/networking.k8s.io/v1/namespaces/{NAMESPACE}/networkpolicies");
@@ -69,6 +72,7 @@ impl Expensive {
                 let token = Some(parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join("."));
                 Ok(Repeated { token, status: StatusCode::UNAUTHORIZED, ..Repeated::get("/api".to_owned(), JSON) })
             }
+            Self::Proxies => Ok(Repeated::get(super::backend::start(admin, tasks).await?, JSON)),
         }
     }
 }
