@@ -11,7 +11,7 @@ pub(crate) const CLIENT_PART: u32 = 3;
 /// A budget is exceeded if it needs longer than this to recover.
 const BURST: Duration = Duration::from_millis(200);
 /// Longest recovery of a budget. Polls are charged even if it is exceeded, so an attack could otherwise have an effect long after its end.
-const RECOVERY_MAX: Duration = Duration::from_secs(5);
+pub(crate) const RECOVERY_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct CpuBudget {

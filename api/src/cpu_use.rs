@@ -7,6 +7,8 @@
 //!
 //! The elapsed time of a poll stands for its CPU time. It is much cheaper to measure, and the thread serves no other request meanwhile.
 
+pub(crate) mod pacer;
+
 use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
 use crate::cpu_budget::{CLIENT_PART, CpuBudget};
@@ -35,6 +37,8 @@ pub(crate) struct CpuUse {
     budgets: RwLock<HashMap<String, CpuBudget>>,
     /// Seats and the limits of connections bound these queues.
     turns: Turns<1, { usize::MAX }>,
+    /// The queues of [`pacer`]. They are separate, because an unread body can block them.
+    response_turns: Turns<1, { usize::MAX }>,
 }
 
 struct Request {
@@ -48,7 +52,7 @@ struct Request {
 
 impl CpuUse {
     pub(crate) fn new(free_per_poll: Duration) -> Self {
-        Self { free_per_poll, budgets: RwLock::default(), turns: Turns::default() }
+        Self { free_per_poll, budgets: RwLock::default(), turns: Turns::default(), response_turns: Turns::default() }
     }
 
     /// Charges the polls of `work` to the user of the request. The clients in this process are exempt.
@@ -98,6 +102,12 @@ impl CpuUse {
     #[cfg(test)]
     pub(crate) fn was_charged(&self, user: &UserInfo) -> bool {
         self.budgets.read().contains_key(user.owner())
+    }
+
+    /// Takes the turn for which the forwarded responses of a user wait.
+    #[cfg(test)]
+    pub(crate) async fn block_responses(&self, user: &UserInfo) -> OwnedSemaphorePermit {
+        self.response_turns.take(user, Duration::MAX).await.expect("the queue has no limit")
     }
 
     fn is_exceeded(&self, user: &UserInfo) -> bool {

@@ -4,6 +4,7 @@
 use super::Route;
 use crate::audit::ExtensionResponse;
 use crate::auth::UserInfo;
+use crate::cpu_use::pacer::paced;
 use crate::filters::audit_id::AUDIT_ID;
 use crate::filters::body_limit;
 use crate::http::query::escape;
@@ -50,7 +51,7 @@ pub(crate) async fn serve(
         };
         request.headers_mut().insert(HOST, extension.client.authority().try_into().map_err(forward::unreachable)?);
         let stream = extension.client.connect(registry, cx.user.owner()).await.map_err(forward::unreachable)?;
-        let reply = client::send(Box::new(stream), request.map(|()| body.streamed())).await;
+        let reply = paced(client::send(Box::new(stream), request.map(|()| body.streamed()))).await;
         upgrade::relay(head, reply.map_err(forward::unreachable)?)?
     } else {
         let body = read_counted(cx, body).await?;

@@ -1,8 +1,10 @@
+use super::pacer::Pacer;
 use super::*;
 use crate::cpu_budget::FREE_PER_POLL;
 use crate::filters::request_info::RequestInfo;
 use crate::registry::lane::compute;
 use futures::FutureExt;
+use std::task::Poll;
 
 /// Exceeds a budget on a runtime with one thread.
 const EXPENSIVE: Duration = Duration::from_millis(100);
@@ -82,4 +84,35 @@ async fn nested_work_is_charged_only_to_its_own_budget() {
     let cx = request(UserInfo::new("jane", ["g"]), true);
     outer.measure(&cx, pin!(inner.measure(&cx, pin!(async { use_cpu(EXPENSIVE) })))).await;
     assert_eq!([outer, inner].map(|all| all.is_exceeded(&cx.user)), [false, true]);
+}
+
+/// Returns two pacers of a user who is over the budget.
+async fn exceeded_pacers(all: &Arc<CpuUse>, cx: &RequestContext) -> [Pacer; 2] {
+    let mut pacers = all.measure(cx, pin!(async { [Pacer::current(), Pacer::current()] })).await;
+    // Each poll is shorter than the free time of a handler.
+    for _ in 0..1_000 {
+        if all.is_exceeded(&cx.user) {
+            break;
+        }
+        poll_fn(|task| pacers[0].poll(task, |_| Poll::Ready(FREE_PER_POLL / 2).map(use_cpu))).await;
+    }
+    assert!(all.is_exceeded(&cx.user));
+    pacers
+}
+
+fn step(pacer: &mut Pacer) -> impl Future<Output = ()> + Unpin {
+    poll_fn(|task| pacer.poll(task, |_| Poll::Ready(())))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_body_blocks_only_the_bodies_of_its_user_and_only_until_the_budget_recovers() {
+    let (all, cx) = (Arc::new(CpuUse::new(FREE_PER_POLL)), request(UserInfo::new("jane", ["g"]), true));
+    let [mut unread, mut other] = exceeded_pacers(&all, &cx).await;
+    assert!(futures::poll!(step(&mut unread)).is_pending());
+
+    let began = Instant::now();
+    all.measure(&cx, pin!(wait_if_over_budget())).await;
+    assert_eq!(began.elapsed(), Duration::ZERO, "handlers have their own queue");
+    step(&mut other).await;
+    assert_eq!(began.elapsed().as_secs(), crate::cpu_budget::RECOVERY_MAX.as_secs());
 }

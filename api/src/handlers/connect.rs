@@ -29,7 +29,7 @@ impl Call<'_> {
         if self.query().get("dryRun").is_some() {
             return Err(Status::bad_request("dryRun is not supported"));
         }
-        let counted = self.handlers.forwarded.begin(&self.cx.user)?.with_head(info, self.head);
+        let counted = self.handlers.forwarded.begin(&self.cx.user)?.with_head(self.cx, self.head);
         let response = match info.subresource() {
             "proxy" => self.proxy(body).await,
             _ if info.part_count() > 3 => Err(Status::unknown_resource()),

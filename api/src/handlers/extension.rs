@@ -24,7 +24,7 @@ impl Handlers {
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
-        let counted = self.forwarded.begin(&cx.user)?.with_head(&cx.info, &head);
+        let counted = self.forwarded.begin(&cx.user)?.with_head(cx, &head);
         let limit = deadline::of(&cx.info)?;
         // A write runs in a task of its own. Without this timeout, it would keep its seats after the client has got 504.
         let response = proxy::serve(extension, &self.registry, cx, &head, body);

@@ -4,6 +4,7 @@
 //! are returned and never followed. Addresses that no node or pod can have are rejected before a connection is made.
 
 use crate::config::KubeletClient;
+use crate::cpu_use::pacer::paced;
 use crate::outbound::Trust;
 use crate::outbound::turns::Turns;
 use crate::tunnels::{self, Tunnels};
@@ -219,7 +220,8 @@ impl Kubelets {
         request.headers_mut().entry(HOST).or_insert(host);
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(self.connect(owner, endpoint))).await;
         let io = connected.map_err(|_| AskError::Timeout(endpoint.to_string()))??;
-        let reply = tokio::time::timeout(response_time.unwrap_or(Duration::MAX), client::send(io, request)).await;
+        let reply = paced(client::send(io, request));
+        let reply = tokio::time::timeout(response_time.unwrap_or(Duration::MAX), reply).await;
         Ok(reply.map_err(|_| AskError::NoResponse)??)
     }
 

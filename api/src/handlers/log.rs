@@ -23,7 +23,7 @@ const RESOURCE: GroupResource<'static> = GroupResource { group: "", resource: "p
 
 impl Call<'_> {
     pub(super) async fn log(&self) -> Result<Response<Body>, Status> {
-        let counted = self.handlers.forwarded.begin(&self.cx.user)?;
+        let counted = self.handlers.forwarded.begin(&self.cx.user)?.with_head(self.cx, self.head);
         Ok(counted.until_end(self.open_log().await?, &self.handlers.closing, None))
     }
 

@@ -6,13 +6,13 @@ use super::Call;
 use super::kubelets::{AskError, Protocol};
 use crate::auth::UserInfo;
 use crate::auth::user::ANONYMOUS;
+use crate::filters::request_info::RequestInfo;
 use crate::http::forward::{self, escape_path};
 use crate::http::{Body, BoxError, RequestBody, respond, upgrade};
 use crate::registry::Registry;
 use ::http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION,
 };
-use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use api_machinery::status::Status;
 use api_streams::headers;
@@ -73,7 +73,7 @@ impl Call<'_> {
         let own = headers::items(&self.head.headers, HOST).take(1).map(str::to_owned);
         let links =
             Links { prefix: escape_path(prefix), hosts: own.chain([target.to_string(), target.host]).collect() };
-        if info.resource() == "nodes" || !may_redirect(self.head, response.headers(), &links) {
+        if info.resource() == "nodes" || !may_redirect(info, &self.head.headers, response.headers(), &links) {
             response = forward::without_redirect(response);
         }
         Ok(with_links(response, links, &self.handlers.registry, &self.cx.user))
@@ -107,14 +107,14 @@ fn restrict_headers(response: &mut HeaderMap) {
 /// and repeats its request on any path of the API.
 ///
 /// Requests for HTML are exempt, so that logins on other hosts work in browsers. A page can send these anywhere without a redirect.
-pub(super) fn may_redirect(request: &Parts, response: &HeaderMap, links: &Links) -> bool {
+pub(super) fn may_redirect(info: &RequestInfo, request: &HeaderMap, response: &HeaderMap, links: &Links) -> bool {
     let stays_inside = |location: &HeaderValue| {
         let url = location.to_str();
-        url.is_ok_and(|url| links.stays_inside(request.uri.path(), links.rewrite(url).as_deref().unwrap_or(url)))
+        url.is_ok_and(|url| links.stays_inside(info.path(), links.rewrite(url).as_deref().unwrap_or(url)))
     };
     let mut locations = response.get_all(LOCATION).iter();
     // Only the first location is rewritten.
-    names_html(&request.headers, ACCEPT) || (locations.next().is_none_or(stays_inside) && locations.next().is_none())
+    names_html(request, ACCEPT) || (locations.next().is_none_or(stays_inside) && locations.next().is_none())
 }
 
 pub(super) fn with_links(

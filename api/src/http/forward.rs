@@ -2,9 +2,9 @@
 
 use crate::auth::UserInfo;
 use crate::auth::user::MASTERS;
-use crate::filters::request_info::RequestInfo;
+use crate::cpu_use::pacer::Pacer;
 use crate::http::query::escape;
-use crate::http::usage::text_bytes;
+use crate::http::usage::{HeldBytes, text_bytes};
 use crate::http::{Body, BoxError, RequestContext};
 use ::http::header::{HeaderName, HeaderValue, LOCATION};
 use ::http::request::Parts;
@@ -90,7 +90,7 @@ impl Forwarded {
             return Err(Status::too_many_requests("too many proxied connections, please try again later", 1));
         }
         counts.insert(owner.to_owned(), own + 1);
-        Ok(Counted { all: self.clone(), user: owner.to_owned(), bytes: BACKEND_BYTES })
+        Ok(Counted { all: self.clone(), user: owner.to_owned(), bytes: BACKEND_BYTES, held: None })
     }
 }
 
@@ -99,21 +99,24 @@ impl Forwarded {
 pub(crate) struct Counted {
     all: Forwarded,
     user: String,
-    /// Memory that the request occupies while its response is read.
+    /// Memory that the request occupies.
     bytes: usize,
+    /// Counts `bytes` as memory of the client's connection until the body of the response does.
+    held: Option<HeldBytes>,
 }
 
 impl Counted {
     /// Also counts the head of the request. The connection to the backend keeps its buffer, and proxies keep the path and the host.
-    pub(crate) fn with_head(mut self, info: &RequestInfo, head: &Parts) -> Self {
-        self.bytes += 2 * (info.path().len() + info.query().raw().len() + text_bytes(&head.headers));
+    pub(crate) fn with_head(mut self, cx: &RequestContext, head: &Parts) -> Self {
+        self.bytes += 2 * (cx.info.path().len() + cx.info.query().raw().len() + text_bytes(&head.headers));
+        self.held = cx.connection.as_ref().map(|usage| usage.hold_until_dropped(self.bytes));
         self
     }
 
     /// Counts the request until its response ends. A response that waits for its backend fails when `closing` is cancelled,
-    /// or after `limit`.
+    /// or after `limit`. Its body uses the CPU budget of the current request.
     pub(crate) fn until_end(
-        self,
+        mut self,
         mut response: Response<Body>,
         closing: &CancellationToken,
         limit: Option<Duration>,
@@ -123,8 +126,9 @@ impl Counted {
         }
         daemon::unsent::copy_headers(response.headers_mut());
         let closing = Box::pin(tokio::time::timeout(limit.unwrap_or(Duration::MAX), closing.clone().cancelled_owned()));
-        let bytes = self.bytes;
-        response.map(|body| Body::boxed(CountedBody { body, closing, _counted: self }).occupying(bytes))
+        self.held = None;
+        let (bytes, pacer) = (self.bytes, Pacer::current());
+        response.map(|body| Body::boxed(CountedBody { body, pacer, closing, _counted: self }).occupying(bytes))
     }
 }
 
@@ -139,6 +143,7 @@ impl Drop for Counted {
 
 struct CountedBody {
     body: Body,
+    pacer: Pacer,
     closing: Pin<Box<Timeout<WaitForCancellationFutureOwned>>>,
     _counted: Counted,
 }
@@ -148,7 +153,8 @@ impl http_body::Body for CountedBody {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match Pin::new(&mut self.body).poll_frame(cx) {
+        let Self { body, pacer, .. } = &mut *self;
+        match pacer.poll(cx, |cx| Pin::new(body).poll_frame(cx)) {
             Poll::Pending => {
                 self.closing.as_mut().poll(cx).map(|_| Some(Err("stopped waiting for the backend".into())))
             }
@@ -162,6 +168,7 @@ impl http_body::Body for CountedBody {
 mod tests {
     use super::*;
     use crate::filters::capacity::Slot;
+    use crate::filters::request_info::RequestInfo;
     use crate::http::usage::Usage;
     use futures::{FutureExt, StreamExt};
     use http_body_util::{BodyExt, StreamBody};
@@ -177,13 +184,27 @@ mod tests {
         response.map(|body| body.long_running(Slot::Public).delivered(usage.begin()))
     }
 
+    fn begin_with_long_head(usage: &Arc<Usage>) -> Counted {
+        let (head, ()) = Request::get("/").header("host", "h".repeat(100_000)).body(()).unwrap().into_parts();
+        let user = Arc::new(UserInfo::service_account("a", "first", ""));
+        let mut cx = RequestContext::new(RequestInfo::new(&head.method, &head.uri).unwrap(), user);
+        cx.connection = Some(Arc::clone(usage));
+        Forwarded::default().begin(&cx.user).unwrap().with_head(&cx, &head)
+    }
+
+    #[tokio::test]
+    async fn a_forwarded_request_counts_as_memory_before_its_response_begins() {
+        let usage = Arc::new(Usage::default());
+        let _counted = begin_with_long_head(&usage);
+        assert!(usage.held_bytes() > BACKEND_BYTES + 200_000);
+    }
+
     #[tokio::test]
     async fn the_head_of_a_forwarded_request_counts_during_its_response() {
-        let (head, ()) = Request::get("/").header("host", "h".repeat(100_000)).body(()).unwrap().into_parts();
-        let counted = Forwarded::default().begin(&UserInfo::service_account("a", "first", "")).unwrap();
-        let counted = counted.with_head(&RequestInfo::new(&head.method, &head.uri).unwrap(), &head);
-        let response = counted.until_end(backend_response(vec![Bytes::new()]), &CancellationToken::new(), None);
         let usage = Arc::new(Usage::default());
+        let counted = begin_with_long_head(&usage);
+        let response = counted.until_end(backend_response(vec![Bytes::new()]), &CancellationToken::new(), None);
+        assert_eq!(usage.held_bytes(), 0, "the body counts from now on");
         let _body = response.into_body().long_running(Slot::Public).delivered(usage.begin());
         assert!(usage.held_bytes() > BACKEND_BYTES + 200_000);
     }

@@ -83,7 +83,9 @@ impl Query {
 
     /// The value of a boolean parameter: `false` and `0` are false, anything else is true, even an empty value.
     pub fn flag(&self, name: &str) -> Option<bool> {
-        self.get(name).map(|value| !(value.eq_ignore_ascii_case("false") || value == "0"))
+        // Go's `EqualFold` also takes the long s for an s. An extension API server must not serve a list for an authorized watch.
+        let is_false = |value: &str| ["0", "false", "fal\u{17f}e"].iter().any(|word| value.eq_ignore_ascii_case(word));
+        self.get(name).map(|value| !is_false(value))
     }
 
     /// The value of an integer parameter.
@@ -214,6 +216,11 @@ mod tests {
         assert_eq!(query.number("limit"), Ok(Some(5)));
         assert_eq!(query.all("dryRun").collect::<Vec<_>>(), ["All", "None"]);
         assert_eq!((query.text("nothing"), query.number("nothing")), ("", Ok(None)));
+    }
+
+    #[test]
+    fn false_may_have_a_long_s_as_in_go() {
+        assert_eq!(Query::parse("watch=FAL%C5%BFe").flag("watch"), Some(false));
     }
 
     #[test]

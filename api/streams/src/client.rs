@@ -4,8 +4,8 @@ use crate::{Io, headers};
 use bytes::Bytes;
 use daemon::yielding::Yielding;
 use futures::future::{BoxFuture, Fuse, FutureExt};
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http::header::{self, CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
@@ -15,6 +15,13 @@ use std::task::{Context, Poll};
 
 /// Size of the buffer of each direction. Responses with longer headers are errors.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
+/// Removed from responses, as in kube-apiserver. With them, any web page could read a backend through the `kubectl proxy` of its visitor.
+const CORS_HEADERS: [HeaderName; 4] = [
+    header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+    header::ACCESS_CONTROL_ALLOW_HEADERS,
+    header::ACCESS_CONTROL_ALLOW_METHODS,
+    header::ACCESS_CONTROL_ALLOW_ORIGIN,
+];
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type Connection = Fuse<BoxFuture<'static, hyper::Result<()>>>;
@@ -82,6 +89,9 @@ pub fn forwarded<B>(response: Response<B>) -> Result<Response<B>, Error> {
     let mut response = Response::new(body);
     *response.status_mut() = head.status;
     *response.headers_mut() = headers::end_to_end(&head.headers);
+    for name in CORS_HEADERS {
+        response.headers_mut().remove(name);
+    }
     Ok(response)
 }
 

@@ -268,3 +268,13 @@ async fn the_kernel_keeps_little_for_a_peer_that_does_not_read() {
     let bytes: usize = std::iter::from_fn(|| stream.try_write(&[0; 16 * 1024]).ok()).sum();
     assert!((1..512 * 1024).contains(&bytes), "{bytes}");
 }
+
+#[test]
+fn a_backend_cannot_allow_other_origins_to_read_its_response() {
+    let mut response = http::Response::builder().header("etag", "a");
+    for allowed in ["origin", "credentials", "headers", "methods"] {
+        response = response.header(format!("access-control-allow-{allowed}"), "*");
+    }
+    let forwarded = client::forwarded(response.body(()).unwrap()).unwrap();
+    assert_eq!(forwarded.headers().keys().collect::<Vec<_>>(), ["etag"]);
+}

@@ -284,3 +284,31 @@ async fn a_cancelled_request_for_metrics_does_not_cancel_the_read_of_the_node() 
     replies.send(rest).await.expect("open");
     assert_eq!(server.get(METRICS).await.expect(200)["usage"]["cpu"], "7n");
 }
+
+/// Polls `work` for some time while the user is over the CPU budget and has no turn. Returns true if it is still pending.
+async fn waits_for_turn(server: &Server, work: impl Future + Unpin) -> bool {
+    let cpu_use = &server.handlers.registry.handler_cpu;
+    let _turn = cpu_use.block_responses(&server.user).await;
+    cpu_use.charge(&server.user, Duration::from_secs(5));
+    tokio::time::timeout(Duration::from_millis(500), work).await.is_err()
+}
+
+#[tokio::test]
+async fn a_user_over_the_cpu_budget_reads_the_response_of_a_node_in_turns() {
+    let ca = Ca::new();
+    let (replies, received) = mpsc::channel(1);
+    let (port, _served) = agent(&ca, received).await;
+    let mut server = with_pod(ca.client(), port).await;
+    server.user = Arc::new(UserInfo::new("jane", ["dev"]));
+    replies.send("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n").await.expect("open");
+    let path = format!("{PODS}/p/log");
+    let mut open = Box::pin(server.open(Method::GET, &path, &[], Bytes::new()));
+    let mut open = Box::pin(server.handlers.registry.handler_cpu.measure_for(Some(&server.user), open.as_mut()));
+
+    let head_waits = waits_for_turn(&server, &mut open).await;
+    assert!(head_waits);
+    let mut body = open.await.0.into_body();
+    let body_waits = waits_for_turn(&server, body.frame()).await;
+    assert!(body_waits);
+    assert_eq!(body.frame().await.expect("a frame").expect("a frame").into_data().expect("data"), "a");
+}

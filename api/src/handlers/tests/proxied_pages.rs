@@ -22,7 +22,6 @@ async fn the_pages_of_a_user_are_rewritten_in_turns() {
 
 #[test]
 fn only_browsers_are_redirected_away_from_a_pod() {
-    let links = Links { prefix: "/proxy".into(), hosts: vec!["pod".into()] };
     for (accept, locations, wanted) in [
         ("*/*", &["/next"][..], true),
         ("*/*", &["http://pod/next"], true),
@@ -31,8 +30,20 @@ fn only_browsers_are_redirected_away_from_a_pod() {
         ("application/json, */*", &["https://other/"], false),
         ("text/html, */*", &["https://other/"], true),
     ] {
-        let (request, ()) = ::http::Request::get("/proxy/").header("accept", accept).body(()).unwrap().into_parts();
-        let response = locations.iter().map(|url| (::http::header::LOCATION, url.parse().unwrap())).collect();
-        assert_eq!(may_redirect(&request, &response, &links), wanted, "{accept} {locations:?}");
+        assert_eq!(is_redirected("/proxy/", accept, locations), wanted, "{accept} {locations:?}");
     }
+}
+
+#[test]
+fn a_relative_redirect_is_resolved_against_the_path_of_the_request() {
+    assert!(is_redirected("/proxy/folder", "*/*", &["folder/"]));
+    assert!(is_redirected("/proxy/folder/page", "*/*", &["../other"]));
+    assert!(!is_redirected("/proxy/page", "*/*", &["../other"]));
+}
+
+fn is_redirected(path: &str, accept: &str, locations: &[&str]) -> bool {
+    let links = Links { prefix: "/proxy".into(), hosts: vec!["pod".into()] };
+    let request = [(::http::header::ACCEPT, accept.parse().unwrap())].into_iter().collect();
+    let response = locations.iter().map(|url| (::http::header::LOCATION, url.parse().unwrap())).collect();
+    may_redirect(&RequestInfo::from_parts(&Method::GET, path, "").unwrap(), &request, &response, &links)
 }
