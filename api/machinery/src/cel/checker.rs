@@ -7,6 +7,7 @@ use super::library;
 use super::literal::Literal;
 use super::types::{DYN, SCALARS, Type, unescape};
 use super::{Allowance, Error, Program};
+use std::borrow::Cow;
 
 /// Greatest size of a type; larger ones become `dyn`. Each `{x: x}` doubles the size.
 const TYPE_SIZE_MAX: usize = 32;
@@ -38,7 +39,9 @@ impl Checker<'_> {
             Node::Name(name) => Err(undeclared(at, name)),
             Node::Global(_) | Node::Local(_) | Node::Type(_) => unreachable!("each node is resolved once"),
             Node::Field(operand, name, selection) => {
-                self.check(operand).and_then(|of| field(at, &of, name, *selection))
+                let of = self.check(operand)?;
+                unescape_keyword(&of, name);
+                field(at, &of, name, *selection)
             }
             Node::Index(operand, index, selection) => self.index(at, operand, index, *selection),
             Node::Call(call) => self.call(at, call),
@@ -216,6 +219,17 @@ fn choose_overloads(at: usize, call: &mut Call, types: &[Type]) -> Checked {
         }
     }
     if results.is_empty() { Err(no_overload(at, &call.function, call.is_method, types)) } else { Ok(common(results)) }
+}
+
+/// Replaces a field such as `__namespace__` by its keyword. The value of an object may be JSON without a type, in which
+/// the evaluation would not find the escaped name.
+fn unescape_keyword(operand: &Type, name: &mut String) {
+    match operand {
+        Type::Optional(value) => unescape_keyword(value, name),
+        // Other escapes stay, because objects with a schema would unescape them a second time.
+        Type::Object(_) if let Cow::Borrowed(word) = unescape(name) => *name = word.to_owned(),
+        _ => {}
+    }
 }
 
 fn field(at: usize, operand: &Type, name: &str, selection: Selection) -> Checked {

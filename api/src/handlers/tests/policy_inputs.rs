@@ -39,3 +39,14 @@ async fn mutating_policies_are_selected_before_the_first_mutation() {
     deployment["spec"]["replicas"] = json!(1);
     assert_eq!(server.post(DEPLOYMENTS, &deployment).await.expect(201)["spec"]["replicas"], 21);
 }
+
+#[tokio::test]
+async fn a_policy_may_escape_the_keyword_namespace_in_the_request() {
+    let server = Server::start().await;
+    let expression = "request.?__namespace__.orValue('') != 'default'";
+    let spec =
+        json!({"matchConstraints": {"resourceRules": rules("pods")}, "validations": [{"expression": expression}]});
+    server.policy("validating", spec, json!({"validationActions": ["Deny"]})).await;
+    let status = server.post(PODS, &pod("p")).await.expect(422);
+    assert!(status["message"].as_str().unwrap().contains("failed expression"), "{status}");
+}
