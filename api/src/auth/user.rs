@@ -27,6 +27,8 @@ pub struct UserInfo {
     pub groups: Vec<String>,
     /// Further attributes from the credentials.
     pub extra: BTreeMap<String, Vec<String>>,
+    /// True if the client has chosen this identity with impersonation headers.
+    pub is_impersonated: bool,
 }
 
 impl UserInfo {
@@ -37,7 +39,7 @@ impl UserInfo {
         if name != ANONYMOUS && !groups.iter().any(|group| group == AUTHENTICATED || group == UNAUTHENTICATED) {
             groups.push(AUTHENTICATED.to_owned());
         }
-        Self { name, uid: String::new(), groups, extra: BTreeMap::new() }
+        Self { name, groups, ..Self::default() }
     }
 
     pub fn anonymous() -> Self {

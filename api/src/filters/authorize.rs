@@ -26,9 +26,15 @@ pub(crate) fn is_public_read(info: &RequestInfo) -> bool {
     !info.is_resource() && is_public(info.path()) && info.verb().is_read()
 }
 
-/// True if the authorizers allow a request to a resource.
-pub async fn allows(authorizer: &Authorizer, user: &UserInfo, info: &RequestInfo) -> bool {
-    authorizer.permits(&Attributes::of_request(user, info)).await
+/// True if the authorizers allow a request to a resource. If there are webhooks, [`check`] uses the same decision: each call can take
+/// half of the request's time.
+pub async fn allows(authorizer: &Authorizer, cx: &RequestContext) -> bool {
+    let attributes = Attributes::of_request(&cx.user, &cx.info);
+    if !authorizer.has_webhook() {
+        return authorizer.permits(&attributes).await;
+    }
+    let decision = Box::pin(authorizer.decide(&attributes)).await;
+    cx.early_decision.get_or_init(|| decision.into()).allowed
 }
 
 /// Authorizes the request.
@@ -48,13 +54,14 @@ pub async fn check(authorizer: &Authorizer, cx: &RequestContext) -> Result<(), S
     // Webhooks see only those of their requests that a role allows.
     let is_anonymous_check = cx.user.name == ANONYMOUS && !info.is_resource() && is_health_or_version(info.path());
     let denial = is_anonymous_check.then(|| authorizer.authorize(&attributes)).filter(|decision| !decision.allowed);
-    // Only the audit log needs the reason of a permission, which costs more than the decision.
-    if denial.is_none() && cx.audit.is_none() && authorizer.permits(&attributes).await {
+    let known = denial.or_else(|| cx.early_decision.get().map(|decision| Decision::clone(decision)));
+    // Only the audit log needs the reason of a permission, which costs more than the decision. Webhooks must not be called twice.
+    if known.is_none() && cx.audit.is_none() && !authorizer.has_webhook() && authorizer.permits(&attributes).await {
         metrics::authorization(true);
         return Ok(());
     }
-    let decision = match denial {
-        Some(denial) => denial,
+    let decision = match known {
+        Some(decision) => decision,
         None => authorizer.decide(&attributes).await,
     };
     metrics::authorization(decision.allowed);

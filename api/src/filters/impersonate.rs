@@ -196,7 +196,7 @@ impl Identity {
         } else if !known(&groups, AUTHENTICATED) && !known(&groups, UNAUTHENTICATED) {
             groups.push(AUTHENTICATED.to_owned());
         }
-        UserInfo { name: self.name, uid: self.uid, groups, extra: self.extra }
+        UserInfo { name: self.name, uid: self.uid, groups, extra: self.extra, is_impersonated: true }
     }
 }
 

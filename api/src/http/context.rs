@@ -3,6 +3,7 @@
 use super::usage::Usage;
 use crate::audit::Record;
 use crate::auth::UserInfo;
+use crate::auth::authz::Decision;
 use crate::fairness::ReleasableSeats;
 use crate::filters::request_info::RequestInfo;
 use crate::filters::warnings::TOTAL_CHARS_MAX;
@@ -44,6 +45,8 @@ pub struct RequestContext {
     /// Memory reserved for the values that mutating policies and webhooks have added to the object, also through the second
     /// run of the built-in plugins.
     pub(crate) growth: Mutex<Option<Reserved>>,
+    /// Set if a write was authorized with webhooks before its body was read.
+    pub(crate) early_decision: OnceLock<Box<Decision>>,
     /// True after the request has passed authorization.
     pub(crate) is_authorized: AtomicBool,
     /// The error for an update or patch that would create its object, if an administrator has blocked such creates.
@@ -68,6 +71,7 @@ impl RequestContext {
             patch_cost: OnceLock::new(),
             new_values_bytes: OnceLock::new(),
             growth: Mutex::new(None),
+            early_decision: OnceLock::new(),
             is_authorized: AtomicBool::new(false),
             blocked_create: OnceLock::new(),
             warnings: Mutex::new(Vec::new()),

@@ -415,7 +415,7 @@ impl App {
         claim.check()?;
         let end = tokio::time::Instant::now() + limit;
         // Other requests are rejected without reading their body.
-        if self.handlers.serves(cx) && authorize::allows(&self.authorizer, &cx.user, &cx.info).await {
+        if self.handlers.serves(cx) && authorize::allows(&self.authorizer, cx).await {
             let body = std::mem::take(request.body_mut());
             let Ok(buffered) = tokio::time::timeout_at(end, body_limit::buffer(body)).await else {
                 return Ok(deadline::exceeded());
@@ -444,7 +444,7 @@ impl App {
         let write = pin!(async {
             // The body counts only as memory of its connection, so the wait ends when the connection closes.
             let turn = usage::unless_closed(cx.connection.as_deref(), cpu_use::wait_if_over_budget());
-            if cpu_use::needs_turn() && Box::pin(turn).await.is_none() {
+            if cpu_use::needs_turn() && Box::pin(tokio::time::timeout_at(end, turn)).await != Ok(Some(())) {
                 return deadline::exceeded();
             }
             self.authorized(cx, request).await

@@ -10,7 +10,7 @@ impl Authorizer {
         *self.chain.write() = chain.map(Into::into);
     }
 
-    pub(super) fn has_webhook(&self) -> bool {
+    pub(crate) fn has_webhook(&self) -> bool {
         self.chain.read().as_deref().unwrap_or_default().iter().any(|link| matches!(link, Link::Webhook(_)))
     }
 

@@ -28,6 +28,7 @@ pub fn subject(spec: &Value) -> UserInfo {
         uid: text(spec, "uid").to_owned(),
         groups: texts(&spec["groups"]),
         extra: extra.map(|(key, values)| (key.clone(), texts(values))).collect::<BTreeMap<_, _>>(),
+        is_impersonated: false,
     }
 }
 

@@ -197,8 +197,7 @@ impl Webhook {
             json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}).to_string()
         };
         let review = encode();
-        let known = self.accepted.get(&review);
-        if known.is_some() || self.rejected.get(&review).is_some() {
+        if let Some(known) = self.cached(&review) {
             return Ok(known);
         }
         let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
@@ -206,8 +205,13 @@ impl Webhook {
         drop(review);
         let turn = self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await;
         let review = encode();
+        // An earlier call may have had the same token.
+        if let Some(known) = self.cached(&review) {
+            return Ok(known);
+        }
+        let remaining = WEBHOOK_TIMEOUT.saturating_sub(since.elapsed());
         let status = match turn {
-            Ok(turn) => self.remote.review(&review, WEBHOOK_TIMEOUT.saturating_sub(since.elapsed()), turn.into()).await,
+            Ok(turn) => self.remote.review_with_retries(&review, remaining, &turn.into()).await,
             Err(_) => Err(outbound::Error::Timeout),
         };
         let status = status
@@ -233,11 +237,16 @@ impl Webhook {
         self.accepted.put(&review, verified.clone(), memory_bytes(&verified), WEBHOOK_CACHE_TIME);
         Ok(Some(verified))
     }
+
+    /// The result of an earlier review; `Some(None)` if it has rejected the token.
+    fn cached(&self, review: &str) -> Option<Option<Verified>> {
+        self.accepted.get(review).map(Some).or_else(|| self.rejected.get(review).map(|()| None))
+    }
 }
 
 /// Approximate memory of the texts in a response.
 fn memory_bytes(verified: &Verified) -> usize {
-    let UserInfo { name, uid, groups, extra } = &*verified.user;
+    let UserInfo { name, uid, groups, extra, .. } = &*verified.user;
     let extra = extra.keys().chain(extra.values().flatten());
     let texts = [name, uid].into_iter().chain(groups).chain(extra).chain(&verified.audiences);
     texts.map(|text| size_of::<String>() + text.len()).sum()

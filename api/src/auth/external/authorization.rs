@@ -5,6 +5,7 @@ mod spec;
 use super::cache::Cache;
 use super::remote::Remote;
 use super::{Expression, Files, Settings};
+use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
 use crate::auth::user::ANONYMOUS;
 use crate::outbound::Error;
@@ -18,13 +19,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for a probe. Together with [`TIMEOUT_MAX`], it must stay below the deadline of a request.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(20);
-/// Pauses between the attempts of a call; about those of kube-apiserver.
-const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
 /// A request with longer attributes is denied if the call fails, because their length can be the cause.
@@ -225,7 +223,7 @@ impl Webhook {
         if let Some(opinion) = self.without_call(&self.encode(&spec)) {
             return Ok(opinion);
         }
-        let (responses, is_long) = (self.remote.responses(), has_long_attributes(&spec));
+        let (responses, is_long) = (self.remote.responses(), has_long_attributes(&spec, attributes.user));
         let turn = if is_long {
             self.long_turns.take(attributes.caller, self.timeout).await
         } else {
@@ -294,24 +292,19 @@ impl Webhook {
     /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
     /// could repeat a request until a single call fails.
     async fn call(&self, review: &str, turn: &Arc<OwnedSemaphorePermit>) -> Result<Value, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let remaining = || deadline.saturating_duration_since(Instant::now());
-        let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
-        loop {
-            match (self.remote.review(review, remaining(), Arc::clone(turn)).await, pauses.next()) {
-                (Err(error), Some(pause)) if !self.denies_on_failure && error.is_transient() && pause < remaining() => {
-                    tokio::time::sleep(pause).await;
-                }
-                (outcome, _) => return outcome,
-            }
+        match self.denies_on_failure {
+            true => self.remote.review(review, self.timeout, Arc::clone(turn)).await,
+            false => self.remote.review_with_retries(review, self.timeout, turn).await,
         }
     }
 }
 
 /// True if a call may fail because of the size of its review. Not every webhook reports that with 413.
-fn has_long_attributes(spec: &Value) -> bool {
+/// The identity counts only if the client has chosen it.
+fn has_long_attributes(spec: &Value, user: &UserInfo) -> bool {
     let attributes = spec.get("resourceAttributes").unwrap_or(&spec["nonResourceAttributes"]);
-    attributes.to_string().len() > ORDINARY_ATTRIBUTES_BYTES_MAX
+    let chosen = if user.is_impersonated { spec } else { attributes };
+    chosen.to_string().len() > ORDINARY_ATTRIBUTES_BYTES_MAX
 }
 
 fn is_size_error(error: &Error) -> bool {
@@ -325,7 +318,7 @@ impl Webhook {
     }
 
     /// Takes all turns of a user in one of the two queues.
-    pub(super) async fn occupy(&self, user: &crate::auth::UserInfo, is_review: bool) -> impl Sized + use<> {
+    pub(super) async fn occupy(&self, user: &UserInfo, is_review: bool) -> impl Sized + use<> {
         let turns =
             (0..crate::outbound::turns::USER_CALLS_MAX).map(|_| self.turns(is_review).take(user, Duration::ZERO));
         futures::future::try_join_all(turns).await.unwrap()

@@ -126,7 +126,7 @@ impl Issuer {
         if let Some(id) = claims["jti"].as_str() {
             user.extra.insert("authentication.kubernetes.io/credential-id".to_owned(), vec![format!("JTI={id}")]);
         }
-        let UserInfo { name, uid, groups, extra } = user;
+        let UserInfo { name, uid, groups, extra, .. } = user;
         check_rules(&self.user_rules, &json!({"username": name, "uid": uid, "groups": groups, "extra": extra}))?;
         Ok(UserInfo { uid, extra, ..UserInfo::new(name, groups) })
     }

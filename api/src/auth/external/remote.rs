@@ -18,6 +18,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// A larger response rejects the token or denies the request.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
+/// Pauses between the attempts of a call; about those of kube-apiserver.
+const RETRY_PAUSES_MILLISECONDS: [u64; 4] = [500, 750, 1125, 1700];
 
 #[derive(Debug)]
 pub(super) struct Remote {
@@ -96,6 +98,26 @@ impl Remote {
             Ok(status)
         };
         self.finisher.run(call).await
+    }
+
+    /// As [`Self::review`], but repeats the call after a transient failure, within the timeout.
+    pub(super) async fn review_with_retries(
+        &self,
+        review: &str,
+        timeout: Duration,
+        turn: &Arc<OwnedSemaphorePermit>,
+    ) -> Result<Value, Error> {
+        let deadline = Instant::now() + timeout;
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
+        loop {
+            match (self.review(review, remaining(), Arc::clone(turn)).await, pauses.next()) {
+                (Err(error), Some(pause)) if error.is_transient() && pause < remaining() => {
+                    tokio::time::sleep(pause).await
+                }
+                (outcome, _) => return outcome,
+            }
+        }
     }
 }
 

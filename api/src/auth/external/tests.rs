@@ -164,6 +164,29 @@ async fn a_webhook_reviews_each_unknown_token_once() {
     assert_eq!(server.take().len(), 3);
 }
 
+/// A token webhook that accepts all tokens, after it has sent `failure` once.
+async fn token_webhook(failure: Option<&str>) -> (Server, Arc<Tokens>) {
+    let failure = Mutex::new(failure.map(Value::from));
+    let accepted = json!({"status": {"authenticated": true, "user": {"username": "jane"}}});
+    let server = Server::start(move |_, _| failure.lock().take().unwrap_or_else(|| accepted.clone())).await;
+    let folder = TempDir::new().unwrap();
+    let external = load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap();
+    (server, external.tokens)
+}
+
+#[tokio::test]
+async fn one_failed_call_of_the_token_webhook_does_not_reject_a_token() {
+    let (_server, tokens) = token_webhook(Some("unready")).await;
+    assert_eq!(tokens.verify("token", &[]).await.unwrap().user.name, "jane");
+}
+
+#[tokio::test]
+async fn requests_that_have_waited_for_the_token_webhook_use_the_result_of_earlier_ones() {
+    let (server, tokens) = token_webhook(None).await;
+    futures::future::try_join_all((0..300).map(|_| tokens.verify("token", &[]))).await.unwrap();
+    assert!(server.take().len() <= crate::outbound::CALLS_MAX);
+}
+
 #[tokio::test]
 async fn a_token_is_reviewed_again_after_the_webhook_has_reported_an_error() {
     let status = Arc::new(Mutex::new(json!({"error": "the directory is overloaded"})));
@@ -551,6 +574,23 @@ async fn only_a_short_request_skips_an_authorization_webhook_that_fails() {
         authorizer.decide(&list).await.denied
     };
     assert_eq!(tokio::join!(is_denied(253), is_denied(10_000)), (false, true));
+}
+
+#[tokio::test]
+async fn a_long_impersonated_identity_does_not_skip_an_authorization_webhook_that_fails() {
+    let server = Server::start(|_, _| json!("unready")).await;
+    let authorizer = Authorizer::default();
+    add_webhook(&authorizer, &server);
+    let is_denied = async |groups| {
+        let headers =
+            [("impersonate-user", "jane")].into_iter().chain(vec![("impersonate-group", "developers"); groups]);
+        let mut headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+        let info = RequestInfo::from_parts(&::http::Method::GET, "/api/v1/secrets", "").unwrap();
+        let sender = Arc::new(UserInfo::new("admin", ["system:masters"]));
+        let (user, _) = impersonate::apply(&authorizer, sender, &info, &mut headers).await.unwrap();
+        authorizer.decide(&Attributes::of_request(&user, &info)).await.denied
+    };
+    assert_eq!(tokio::join!(is_denied(1), is_denied(1_000)), (false, true));
 }
 
 #[tokio::test]

@@ -112,6 +112,16 @@ async fn a_write_stops_waiting_for_its_turn_when_its_connection_closes() {
     assert_eq!(tokio::time::timeout(Duration::from_millis(10), write).await, Ok(504));
 }
 
+#[tokio::test]
+async fn a_write_stops_waiting_for_its_turn_at_its_deadline() {
+    let (fixture, busy, url) = (Fixture::start().await, tenant("busy"), format!("{POLICIES}?dryRun=All"));
+    fixture.exhaust(&busy, Method::POST, &url, Some(policy("b"))).await;
+    let _turn = fixture.registry().handler_cpu.take_turn(&busy).await;
+    assert_eq!(fixture.send(&busy, Method::POST, &format!("{url}&timeout=10ms"), Some(policy("d"))).await, 504);
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    assert!(fixture.server.app().writes.is_empty(), "the write has released its seats");
+}
+
 fn connect(address: &str, user: Option<&str>) -> Arc<Peer> {
     let peer = Arc::new(Peer::new(SocketAddr::new(address.parse().unwrap(), 1), Vec::new()));
     user.inspect(|name| peer.usage.set_user(&tenant(name)));

@@ -9,7 +9,7 @@ use crate::outbound::Client;
 use ::http::Request;
 use api_machinery::value::{items_at, str_or_empty};
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -52,10 +52,14 @@ impl Keys {
         self.discovery_url == other.discovery_url && self.ca_bundle == other.ca_bundle
     }
 
-    /// Fetches the keys once.
+    /// Fetches the keys once. Fails if none is usable.
     pub(crate) async fn load(&self) -> Result<(), String> {
         let failed = |error| format!("failed to fetch the keys of the issuer {:?}: {error}", self.issuer);
-        self.known.send_replace(self.fetch().await.map_err(failed)?);
+        let keys = self.fetch().await.map_err(failed)?;
+        if keys.is_empty() {
+            return Err(failed("it has no RSA or EC key for signatures".into()));
+        }
+        self.known.send_replace(keys);
         Ok(())
     }
 
@@ -122,9 +126,16 @@ impl Keys {
 fn read_key(jwk: &Value) -> Option<(String, DecodingKey)> {
     let text = |field| str_or_empty(jwk, &[field]);
     let key = match (text("kty"), text("use")) {
-        ("RSA", "" | "sig") => DecodingKey::from_rsa_components(text("n"), text("e")),
-        ("EC", "" | "sig") => DecodingKey::from_ec_components(text("x"), text("y")),
+        ("RSA", "" | "sig") => {
+            DecodingKey::from_rsa_raw_components(&read_integer(text("n"))?, &read_integer(text("e"))?)
+        }
+        ("EC", "" | "sig") => DecodingKey::from_ec_components(text("x"), text("y")).ok()?,
         _ => return None,
     };
-    Some((text("kid").to_owned(), key.ok()?))
+    Some((text("kid").to_owned(), key))
+}
+
+/// Removes leading zeros. Some issuers send them (RFC 7518, section 6.3.1.1), and Go accepts that, but aws-lc-rs does not.
+fn read_integer(encoded: &str) -> Option<Vec<u8>> {
+    Some(URL_SAFE_NO_PAD.decode(encoded).ok()?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

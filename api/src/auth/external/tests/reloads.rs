@@ -15,10 +15,14 @@ struct Setup {
 
 impl Setup {
     async fn new() -> Self {
+        Self::with_key(key()).await
+    }
+
+    async fn with_key(key: SigningKey) -> Self {
         let (document, folder) = (Arc::new(Mutex::new(Value::Null)), TempDir::new().unwrap());
         let served = Arc::clone(&document);
         let server = Server::start(move |_, _| served.lock().clone()).await;
-        let (url, key) = (server.url(""), key());
+        let url = server.url("");
         *document.lock() = json!({"issuer": url, "jwks_uri": server.url("/keys"), "keys": [key.jwk()]});
         let config = issuer(&url, &server.ca_pem);
         let authentication_config = write(&folder, "AuthenticationConfiguration", json!({"jwt": [config]}));
@@ -62,6 +66,24 @@ async fn a_reload_needs_the_keys_of_changed_issuers_only() {
     *setup.document.lock() = json!("unready");
     assert!(setup.reload_with("audiences", json!(["other"])).await);
     assert!(!setup.accepts().await);
+}
+
+#[tokio::test]
+async fn a_reload_does_not_change_to_a_source_without_usable_keys() {
+    let setup = Setup::new().await;
+    assert!(setup.while_fetching(setup.accepts()).await);
+    setup.document.lock()["keys"] = json!([{"kty": "OKP"}]);
+    assert!(!setup.reload_with("discoveryURL", json!(setup.server.url("/moved"))).await);
+    assert!(setup.accepts().await);
+}
+
+#[tokio::test]
+async fn the_modulus_of_an_rsa_key_may_begin_with_a_zero() {
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+    let setup = Setup::with_key(SigningKey::from_pem(pair.serialize_pem().as_bytes()).unwrap()).await;
+    let modulus = URL_SAFE_NO_PAD.decode(setup.document.lock()["keys"][0]["n"].as_str().unwrap()).unwrap();
+    setup.document.lock()["keys"][0]["n"] = URL_SAFE_NO_PAD.encode([&[0], &modulus[..]].concat()).into();
+    assert!(setup.while_fetching(setup.accepts()).await);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ async fn allowing(condition: &str) -> Result<(Server, Arc<Authorizer>), String> 
 
 async fn permits(authorizer: &Authorizer, method: &Method, path: &str, query: &str) -> bool {
     let info = RequestInfo::from_parts(method, &format!("/api/v1/{path}"), query).unwrap();
-    authorize::allows(authorizer, &UserInfo::new("jane", ["dev"]), &info).await
+    authorize::allows(authorizer, &RequestContext::new(info, Arc::new(UserInfo::new("jane", ["dev"])))).await
 }
 
 fn sent(server: &Server, selector: &str) -> Value {
@@ -152,4 +152,29 @@ async fn a_review_of_rules_is_incomplete_with_a_webhook() {
     let status = review::rules(&authorizer, &UserInfo::new("jane", ["dev"]), "a");
     assert_eq!(status["incomplete"], true);
     assert_eq!(status["evaluationError"], "webhook authorizer does not support user rule resolution");
+}
+
+#[tokio::test]
+async fn a_match_condition_may_escape_the_keyword_namespace() {
+    for namespace in ["?resourceAttributes.?__namespace__.orValue('')", "resourceAttributes.__namespace__"] {
+        let (_server, authorizer) = allowing(&format!("request.{namespace} == 'a'")).await.unwrap();
+        assert!(permits(&authorizer, &Method::GET, "namespaces/a/pods", "").await, "{namespace}");
+        assert!(!permits(&authorizer, &Method::GET, "namespaces/b/pods", "").await, "{namespace}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_calls_a_failing_webhook_only_once() {
+    // Responses without a status are failures that are neither retried nor cached.
+    let (server, authorizer) = (Server::start(|_, _| json!({})).await, Authorizer::default());
+    add_webhook(&authorizer, &server);
+    for method in [Method::GET, Method::POST] {
+        let info = RequestInfo::from_parts(&method, "/api/v1/namespaces", "").unwrap();
+        let cx = RequestContext::new(info, Arc::new(UserInfo::new("jane", ["dev"])));
+        if method == Method::POST {
+            assert!(!authorize::allows(&authorizer, &cx).await);
+        }
+        assert_eq!(authorize::check(&authorizer, &cx).await.unwrap_err().code, 500);
+        assert_eq!(server.take().len(), 1, "{method}");
+    }
 }
