@@ -26,6 +26,9 @@ const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which an attachment may still be stored after its creation has failed with an unknown outcome.
 const LATE_WRITE_MAX: Duration = Duration::from_secs(60);
+/// Longest wait of a sync until the informer shows the earlier writes, and the time between two checks.
+const INFORMER_WAIT_MAX: Duration = Duration::from_secs(1);
+const INFORMER_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// All nodes share one record of writes and one worker, so that two nodes cannot get the same exclusive volume.
 const ALL: Key = Key { namespace: String::new(), name: String::new() };
 
@@ -131,8 +134,8 @@ impl Controller {
         }
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());
         self.resolve_uncertain(&api).await;
-        if !self.writes.are_seen(&ALL) {
-            return Ok(Next::Retry);
+        if !self.wait_for_informer().await {
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let Needed { mut volumes, active_pods, has_unbound_claims: mut waits } = self.needed(&key.name);
         let reported =
@@ -188,6 +191,7 @@ impl Controller {
         // Computed once per node, because it reads all claims of the node's pods.
         let mut needed_elsewhere: HashMap<String, Needed> = HashMap::new();
         let mut holders: Option<Holders> = None;
+        let mut rejection = None;
         for (volume, pods) in volumes.values().filter(|_| node.is_some()) {
             let other = if volume.is_shared {
                 None
@@ -197,7 +201,14 @@ impl Controller {
                 self.uncertain_node(volume).filter(|other| *other != key.name)
             };
             let Some(other) = other else {
-                self.attach(&api, volume, &key.name).await?;
+                match self.attach(&api, volume, &key.name).await {
+                    // The rejection of one volume must not block the others of the node.
+                    Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429 => {
+                        self.report_failure(volume, pods, &status.message);
+                        rejection = Some(kube::Error::Api(status));
+                    }
+                    outcome => outcome?,
+                }
                 continue;
             };
             let needed = needed_elsewhere.entry(other).or_insert_with_key(|other| self.needed(other));
@@ -209,7 +220,18 @@ impl Controller {
             }
             waits = true;
         }
-        Ok(if waits { Next::After(POLL_INTERVAL) } else { Next::Wait })
+        if waits { Ok(Next::After(POLL_INTERVAL)) } else { rejection.map_or(Ok(Next::Wait), Err) }
+    }
+
+    /// Returns true when the informer shows all earlier writes. Their events queue only their own nodes, so with a backoff instead
+    /// of this wait, only one of many nodes would continue per round.
+    async fn wait_for_informer(&self) -> bool {
+        let shown = async {
+            while !self.writes.are_seen(&ALL) {
+                tokio::time::sleep(INFORMER_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(INFORMER_WAIT_MAX, shown).await.is_ok()
     }
 
     async fn attach(&self, api: &Api<VolumeAttachment>, volume: &Volume, node: &str) -> Result<(), kube::Error> {
@@ -318,23 +340,23 @@ impl Controller {
         stored.or_else(known).filter(|volume| volume.has(attachment))
     }
 
-    fn report_result(&self, attachment: &VolumeAttachment, Volume { name, .. }: &Volume, pods: &[Arc<Pod>]) {
+    fn report_result(&self, attachment: &VolumeAttachment, volume: &Volume, pods: &[Arc<Pod>]) {
         let Some(status) = &attachment.status else { return };
         if status.attached {
             self.post(
                 pods,
                 Level::Normal,
                 "SuccessfulAttachVolume",
-                &format!("AttachVolume.Attach succeeded for volume {name:?}"),
+                &format!("AttachVolume.Attach succeeded for volume {:?}", volume.name),
             );
         } else if let Some(error) = status.attach_error.as_ref().and_then(|error| error.message.as_ref()) {
-            self.post(
-                pods,
-                Level::Warning,
-                "FailedAttachVolume",
-                &format!("AttachVolume.Attach failed for volume {name:?} : {error}"),
-            );
+            self.report_failure(volume, pods, error);
         }
+    }
+
+    fn report_failure(&self, volume: &Volume, pods: &[Arc<Pod>], error: &str) {
+        let message = format!("AttachVolume.Attach failed for volume {:?} : {error}", volume.name);
+        self.post(pods, Level::Warning, "FailedAttachVolume", &message);
     }
 
     fn post(&self, pods: &[Arc<Pod>], level: Level, reason: &str, message: &str) {

@@ -1,11 +1,13 @@
 use super::controller::Controller;
 use super::plan::{UNMOUNT_WAIT_MAX, Volume, conflict};
-use crate::testing::{context, typed};
+use crate::Informers;
+use crate::testing::{context, context_with_events, posted_events, typed};
 use api_client::Key;
 use api_client::testing::Server;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 /// The SHA-256 sum of "abc": handle, driver and node.
@@ -232,4 +234,50 @@ async fn a_volume_is_not_detached_from_a_node_whose_copy_is_outdated() {
     context.informers.volumes.apply(volume);
     let outcome = Controller::new(&context).reconcile(&Key::new("", "c")).await;
     assert!(outcome.is_err() && server.get(&path).is_some());
+}
+
+/// Adds a node and a pod on it with a volume of its own. Pod, claim, volume and handle have the same name.
+fn add_pod_with_volume(informers: &Informers, node: &str, name: &str) {
+    let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
+    informers.nodes.apply(typed(json!({"metadata": {"name": node, "annotations": annotations}})));
+    let spec = json!({"csi": {"driver": "b", "volumeHandle": name}, "claimRef": {"namespace": "n", "name": name}});
+    informers.volumes.apply(typed(json!({"metadata": {"name": name}, "spec": spec})));
+    let metadata = json!({"name": name, "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
+    informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": name}})));
+    let spec = json!({"nodeName": node, "volumes": [{"name": "x", "persistentVolumeClaim": {"claimName": name}}]});
+    informers.pods.apply(typed(json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec})));
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_nodes_get_their_volumes_as_fast_as_the_informer_follows() {
+    const NODES: usize = 30;
+    let server = Server::default();
+    let context = context(&server.client());
+    super::start(&context);
+    for name in (0..NODES).map(|number| format!("n{number}")) {
+        add_pod_with_volume(&context.informers, &name, &name);
+    }
+    let mut shown = std::collections::HashSet::new();
+    for _ in 0..2 * NODES {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        for (_, attachment) in server.objects().into_iter().filter(|(path, _)| shown.insert(path.clone())) {
+            context.informers.attachments.apply(typed(attachment));
+        }
+    }
+    assert_eq!(shown.len(), NODES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_attachment_is_reported_and_blocks_no_other_volume_of_the_node() {
+    // The informer does not show this attachment, so its creation conflicts.
+    let server = Server::default();
+    server.put(&format!("{ATTACHMENTS}/{ON_C}"), json!({"metadata": {"name": ON_C}}));
+    let (context, events) = context_with_events(&server.client());
+    for volume in ["a", "z"] {
+        add_pod_with_volume(&context.informers, "c", volume);
+    }
+    Controller::new(&context).reconcile(&Key::new("", "c")).await.unwrap_err();
+    assert_eq!(server.objects().len(), 2);
+    let events = posted_events(&events).await;
+    assert!(events.len() == 1 && events[0].ends_with(r#"failed for volume "a" : AlreadyExists"#), "{events:?}");
 }
