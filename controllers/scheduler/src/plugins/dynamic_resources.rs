@@ -38,8 +38,6 @@ use selector::Compiler;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Limit of the API for `status.reservedFor`.
-const CONSUMERS_MAX: usize = 256;
 const UNAVAILABLE: &str = "resourceclaim not available on the node";
 
 pub struct DynamicResources(pub Arc<Reservations>);
@@ -94,15 +92,16 @@ impl Plugin for DynamicResources {
     /// Releases the devices of an unused claim that keeps the pod from other nodes.
     fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> (String, Remedy) {
         let Some(state) = &cycle.state.devices else { return (String::new(), Remedy::None) };
-        let mut local =
-            state.allocated.iter().filter(|claim| allocation(claim).is_some_and(|one| one.node_selector.is_some()));
-        let unused = local.find(|claim| consumers(claim).iter().all(|consumer| consumer.uid == cycle.pod.uid()));
-        match unused.filter(|_| rejected.reasons.contains_key(UNAVAILABLE)) {
-            Some(claim) => {
-                ("deallocation of ResourceClaim completed".to_owned(), Remedy::Repair(self.0.deallocate(claim)))
-            }
-            None => ("still not schedulable".to_owned(), Remedy::None),
+        let is_pinned = rejected.reasons.contains_key(UNAVAILABLE);
+        let is_local = |claim: &ResourceClaim| allocation(claim).is_some_and(|one| one.node_selector.is_some());
+        let local = || state.allocated.iter().filter(|claim| is_pinned && is_local(claim));
+        if let Some(claim) = local().find(|claim| consumers(claim).iter().all(|one| one.uid == cycle.pod.uid())) {
+            return ("deallocation of ResourceClaim completed".to_owned(), Remedy::Repair(self.0.deallocate(claim)));
         }
+        // The other consumers may be pending pods, too. The last one then deallocates the claim.
+        let reserved = local().find(|claim| is_reserved_for(claim, &cycle.pod.pod));
+        let remedy = reserved.map_or(Remedy::None, |claim| Remedy::Repair(self.0.release(claim, cycle.pod)));
+        ("still not schedulable".to_owned(), remedy)
     }
 
     fn pre_score(&self, state: &mut CycleState, _: &PodInfo, _: &Snapshot, _: &[usize]) -> bool {
@@ -158,10 +157,11 @@ impl DynamicResources {
         if claims.len() > CLAIMS_MAX {
             return Err(format!("the pod has more than {CLAIMS_MAX} ResourceClaims"));
         }
+        if self.0.is_any_full(&claims, pod) {
+            return Err("resourceclaim in use".to_owned());
+        }
         for (key, claim) in claims {
-            if consumers(&claim).len() >= CONSUMERS_MAX && !is_reserved_for(&claim, &pod.pod) {
-                return Err("resourceclaim in use".to_owned());
-            } else if allocation(&claim).is_some() {
+            if allocation(&claim).is_some() {
                 state.allocated.push(claim);
             } else if let Some(chosen) = assumed.get(&(key.clone(), claim.metadata.uid.clone())) {
                 // A member of a gang cannot wait for the allocation: it is written only after the whole gang is placed.

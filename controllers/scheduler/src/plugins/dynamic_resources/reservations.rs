@@ -6,24 +6,25 @@ use crate::listers::Listers;
 use crate::pod_info::PodInfo;
 use api_client::Key;
 use api_client::cached::unpack_claim;
-use api_client::devices::{FINALIZER, allocation, consumer, is_reserved_for};
+use api_client::devices::{FINALIZER, allocation, consumer, consumers, is_reserved_for};
 use jiff::Timestamp;
 use k8s_openapi::api::resource::v1::{AllocationResult, DeviceAllocationResult, ResourceClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
-use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Writes of one claim for one pod. Pods that share a claim are bound at the same time, and their writes conflict.
+/// Writes of one claim for one pod, if they conflict with those of other clients.
 const ATTEMPTS_MAX: usize = 8;
 /// Claims that are written at a time. Pods take turns after each claim, so one with many claims does not keep a slot.
 const WRITES_IN_FLIGHT_MAX: usize = 16;
+/// Limit of the API for `status.reservedFor`.
+pub(super) const CONSUMERS_MAX: usize = 256;
 /// Time for which the devices of a write with an unknown outcome stay in use. Twice the request timeout of the API server.
 const LATE_WRITE_MAX: Duration = Duration::from_secs(120);
 
@@ -67,19 +68,21 @@ pub struct Reservations {
     written: Mutex<Vec<Written>>,
     /// Allocations whose write has an unknown outcome, each with the time of its last failed request. The oldest one first.
     unconfirmed: Mutex<Vec<(Unconfirmed, Instant)>>,
-    writes: Semaphore,
+    /// Each claim is written under the lock that its hash selects, so the pods that share it do not cause conflicts.
+    writes: [tokio::sync::Mutex<()>; WRITES_IN_FLIGHT_MAX],
+    hasher: RandomState,
 }
 
 impl Reservations {
     pub fn new(client: Client, listers: Arc<Listers>) -> Self {
-        let writes = Semaphore::new(WRITES_IN_FLIGHT_MAX);
         Self {
             client,
             listers,
             planned: Mutex::default(),
             written: Mutex::default(),
             unconfirmed: Mutex::default(),
-            writes,
+            writes: Default::default(),
+            hasher: RandomState::new(),
         }
     }
 
@@ -93,6 +96,22 @@ impl Reservations {
         planned
             .chain(written.iter().map(|one| ((one.claim.clone(), one.uid.clone()), Arc::clone(&one.allocation))))
             .collect()
+    }
+
+    /// True if one of the claims has no capacity for the pod. Other pods count as soon as they are placed, because the members of a
+    /// gang write their reservations only after all of them are.
+    pub(super) fn is_any_full(&self, claims: &BTreeMap<Key, Arc<ResourceClaim>>, pod: &PodInfo) -> bool {
+        let planned = self.planned.lock();
+        let mut users: HashMap<&Key, HashSet<&str>> = (claims.iter())
+            .filter(|(_, claim)| !is_reserved_for(claim, &pod.pod))
+            .map(|(key, claim)| (key, consumers(claim).iter().map(|one| one.uid.as_str()).collect()))
+            .collect();
+        for (uid, own) in planned.iter().filter(|(uid, _)| *uid != pod.uid()) {
+            for one in own {
+                users.entry(&one.claim).and_modify(|users| users.extend([uid.as_str()]));
+            }
+        }
+        users.values().any(|users| users.len() >= CONSUMERS_MAX)
     }
 
     /// The allocations that other claims can still get through a late write. Call this before the informer is read.
@@ -128,7 +147,7 @@ impl Reservations {
     pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
         let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
         for planned in planned {
-            let _slot = self.writes.acquire().await?;
+            let _slot = self.writes[self.hasher.hash_one(&planned.claim) as usize % WRITES_IN_FLIGHT_MAX].lock().await;
             // No quota or node limits the number of deleted pods.
             if self.listers.is_deleted(&pod.pod) {
                 return Err("pod does not exist any more".into());
@@ -149,12 +168,23 @@ impl Reservations {
     }
 
     pub(super) fn deallocate(&self, claim: &ResourceClaim) -> Step<'static> {
-        let (api, mut claim) =
-            (self.api(&Key::of(claim)), ResourceClaim { status: Some(Default::default()), ..claim.clone() });
+        self.repair("deallocate", ResourceClaim { status: Some(Default::default()), ..claim.clone() })
+    }
+
+    /// Removes the reservation that a failed binding of the pod has left.
+    pub(super) fn release(&self, claim: &ResourceClaim, pod: &PodInfo) -> Step<'static> {
+        let mut claim = claim.clone();
+        claim.status.get_or_insert_default().reserved_for.get_or_insert_default().retain(|one| one.uid != pod.uid());
+        self.repair("release", claim)
+    }
+
+    /// Writes the status of a claim from the informer. Fails if the claim has changed.
+    fn repair(&self, action: &'static str, mut claim: ResourceClaim) -> Step<'static> {
+        let api = self.api(&Key::of(&claim));
         Box::pin(async move {
             unpack_claim(&mut claim);
             let written = api.replace_status(&claim.name_any(), &PostParams::default(), &claim).await;
-            written.map(drop).map_err(|error| Failure::new(format!("failed to deallocate a resourceclaim: {error}")))
+            written.map(drop).map_err(|error| Failure::new(format!("failed to {action} a resourceclaim: {error}")))
         })
     }
 
