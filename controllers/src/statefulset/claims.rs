@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::PostParams;
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,12 @@ const REPLACE_AFTER_MAX: Duration = Duration::from_secs(60);
 /// Message of a failed step, as in its event.
 #[derive(Debug)]
 pub(super) struct Failure(pub String);
+
+impl Failure {
+    fn of_owners(claim: &str, error: &kube::Error) -> Self {
+        Self(format!("could not update claim {claim} for delete policy ownerRefs: {}", error_message(error)))
+    }
+}
 
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -149,12 +156,37 @@ impl Claims {
                 );
                 self.recorder.event(set, Level::Warning, "ConflictingController", message);
             }
-            self.change_owners(set, pod, PersistentVolumeClaim::clone(&claim)).await.map_err(|error| {
-                let error = error_message(&error);
-                Failure(format!("could not update claim {own} for delete policy ownerRefs: {error}"))
-            })?;
+            let changed = self.change_owners(set, pod, PersistentVolumeClaim::clone(&claim)).await;
+            changed.map_err(|error| Failure::of_owners(own, &error))?;
         }
         Ok(())
+    }
+
+    /// Removes the set and its pods as owners from the claims that must outlive them, also from claims without a pod. Returns true
+    /// if a claim has changed.
+    pub(super) async fn retain(&self, set: &StatefulSet, pods: &[Arc<Pod>]) -> Result<bool, Failure> {
+        let templates = set.spec.volume_claim_templates.iter().flatten();
+        let templates: HashSet<&str> = templates.map(|template| name(&template.metadata)).collect();
+        let (api, key, mut has_changed) = (self.api(set), Key::of(set), false);
+        for owner in retention::retaining_owners(set, pods) {
+            for claim in self.informer.index().owned_by(&key.namespace, owner) {
+                let own = name(&claim.metadata);
+                if !identity::template_name(set, own).is_some_and(|template| templates.contains(template)) {
+                    continue;
+                }
+                let mut changed = PersistentVolumeClaim::clone(&claim);
+                changed.metadata.owner_references.get_or_insert_default().retain(|reference| reference.uid != owner);
+                let written = api.replace(own, &PostParams::default(), &changed).await.map_err(|error| {
+                    let failure = Failure::of_owners(own, &error);
+                    self.recorder.event(set, Level::Warning, "FailedUpdate", failure.to_string());
+                    failure
+                })?;
+                self.writes.record(&key, &written);
+                // A webhook can restore the reference.
+                has_changed |= written.metadata.resource_version != claim.metadata.resource_version;
+            }
+        }
+        Ok(has_changed)
     }
 
     async fn change_owners(

@@ -118,6 +118,12 @@ impl Controller {
                 self.queue.add(key);
             }
         }
+        // Any pod can have had the name that a set needs.
+        if let (Delta::Deleted(_), Some((set, _))) = (delta, name(&pod.metadata).rsplit_once('-'))
+            && let Some(key) = self.context.informers.stateful_sets.index().existing_key(namespace, set)
+        {
+            self.queue.add(key);
+        }
         if controller_of(&pod.metadata).is_some() {
             return;
         }
@@ -151,9 +157,11 @@ impl Controller {
             now: Timestamp::now(),
         };
         queue_when_available(&self.queue, &key, &pods, set.spec.min_ready_seconds, observed.now);
-        let plan = plan::plan(&observed);
+        // Before the plan, which can wait forever for one pod. The changed claims queue the set again.
+        let retained = self.claims.retain(&set, &pods).await;
+        let plan = if let Ok(false) = retained { plan::plan(&observed) } else { Plan::default() };
         let outdated = plan.outdated;
-        let outcome = self.carry_out(&observed, &key, plan).await;
+        let outcome = retained.and(self.carry_out(&observed, &key, plan).await);
         let status = plan::status(&observed, if outcome.is_ok() { outdated } else { 0 });
         self.update_status(&set, &key, &sets, status).await?;
         clean_up(&set, &history, &observed, &revisions).await?;

@@ -96,13 +96,14 @@ pub(super) fn new_claim(set: &StatefulSet, key: &Key, template: &PersistentVolum
 
 /// True if this is the name of a claim of one of the set's pods.
 pub(super) fn is_claim(set: &StatefulSet, claim: &str) -> bool {
-    let Some((stem, _)) = claim.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()) else {
-        return false;
-    };
-    let Some(wanted) = stem.strip_suffix(name(&set.metadata)).and_then(|rest| rest.strip_suffix('-')) else {
-        return false;
-    };
-    set.spec.volume_claim_templates.iter().flatten().any(|template| name(&template.metadata) == wanted)
+    let mut templates = set.spec.volume_claim_templates.iter().flatten();
+    template_name(set, claim).is_some_and(|wanted| templates.any(|template| name(&template.metadata) == wanted))
+}
+
+/// The name of the template from which the set would create a claim with this name.
+pub(super) fn template_name<'a>(set: &StatefulSet, claim: &'a str) -> Option<&'a str> {
+    let (stem, _) = claim.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok())?;
+    stem.strip_suffix(name(&set.metadata))?.strip_suffix('-')
 }
 
 /// The templates of claims. If several have the same name, the last one counts, as in kube-controller-manager.

@@ -8,6 +8,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Resource;
+use std::sync::Arc;
 
 /// The new owner references of a pod's claim, or `None` if they are right.
 pub(super) fn owners(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod) -> Option<Vec<OwnerReference>> {
@@ -29,6 +30,12 @@ pub(super) fn owners(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod
     };
     others.extend(wanted);
     (!is_right).then_some(others)
+}
+
+/// The uids of the set and those of its pods whose deletion must not delete claims.
+pub(super) fn retaining_owners<'a>(set: &'a StatefulSet, pods: &'a [Arc<Pod>]) -> impl Iterator<Item = &'a str> {
+    let pods = pods.iter().filter(|pod| !deletes_with_pod(set, pod)).map(|pod| uid(&pod.metadata));
+    pods.chain((!deletes_when_deleted(set)).then(|| uid(&set.metadata)))
 }
 
 /// True if another object controls a claim that the set should delete.
@@ -57,9 +64,13 @@ fn deletes_when_deleted(set: &StatefulSet) -> bool {
     policy.and_then(|policy| policy.when_deleted.as_deref()) == Some("Delete")
 }
 
-fn wanted_owner(set: &StatefulSet, pod: &Pod) -> Option<OwnerReference> {
+fn deletes_with_pod(set: &StatefulSet, pod: &Pod) -> bool {
     let is_surplus = ordinal(set, pod).is_none_or(|ordinal| !ordinals(set).contains(&ordinal));
-    if is_surplus && deletes_when_scaled(set) {
+    is_surplus && deletes_when_scaled(set)
+}
+
+fn wanted_owner(set: &StatefulSet, pod: &Pod) -> Option<OwnerReference> {
+    if deletes_with_pod(set, pod) {
         return Some(controller_reference(pod));
     }
     deletes_when_deleted(set).then(|| controller_reference(set))

@@ -351,3 +351,63 @@ async fn the_first_revision_is_recorded_although_the_set_has_changed_meanwhile()
     assert!(cluster.status("currentRevision").is_string());
     assert_ne!(cluster.status("currentRevision"), cluster.status("updateRevision"));
 }
+
+impl Cluster {
+    /// A set with three running pods that own no claims yet.
+    async fn running(when_scaled: &str, when_deleted: &str) -> Self {
+        let policy = json!({"whenScaled": when_scaled, "whenDeleted": when_deleted});
+        let cluster = Self::new(&set(json!({"persistentVolumeClaimRetentionPolicy": policy})));
+        for pod in ["db-0", "db-1", "db-2"] {
+            cluster.reconcile().await;
+            cluster.run(pod);
+        }
+        cluster.reconcile().await;
+        cluster
+    }
+
+    fn fail_first_pod(&self) {
+        self.change(&format!("{PODS}/db-0"), |pod| pod["status"]["conditions"] = json!([]));
+    }
+
+    fn owned_claims(&self) -> usize {
+        let claims = self.server.objects().into_iter().filter(|(path, _)| path.starts_with(CLAIMS));
+        claims.filter(|(_, claim)| !claim["metadata"]["ownerReferences"][0].is_null()).count()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_to_retain_applies_to_all_claims_although_the_first_pod_is_not_ready() {
+    let cluster = Cluster::running("Retain", "Delete").await;
+    assert_eq!(cluster.owned_claims(), 3);
+    cluster.server.remove(&format!("{PODS}/db-2"));
+    cluster.fail_first_pod();
+    cluster.change(SET, |set| set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] = json!("Retain"));
+    cluster.reconcile().await;
+    assert_eq!(cluster.owned_claims(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_are_wanted_again_release_their_claims_although_the_first_pod_is_not_ready() {
+    let cluster = Cluster::running("Delete", "Retain").await;
+    cluster.change(SET, |set| set["spec"]["replicas"] = json!(1));
+    cluster.reconcile().await;
+    assert_eq!(cluster.owned_claims(), 2);
+    cluster.fail_first_pod();
+    cluster.change(SET, |set| set["spec"]["replicas"] = json!(3));
+    cluster.reconcile().await;
+    assert_eq!(cluster.server.get(&format!("{CLAIMS}/data-db-1")).unwrap()["metadata"]["ownerReferences"], json!([]));
+    assert_eq!(cluster.owned_claims(), 1, "the claim of the deleted pod is left to the garbage collector");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_is_queued_when_a_foreign_pod_frees_one_of_its_names() {
+    let cluster = Cluster::new(&set(json!({})));
+    let (pods, queue) = (&cluster.context.informers.pods, &cluster.controller.queue);
+    pods.apply(typed(json!({"metadata": {"name": "db-0", "namespace": "a"}})));
+    let next = async || tokio::time::timeout(std::time::Duration::from_secs(1), queue.next()).await.ok();
+    while let Some(key) = next().await {
+        queue.done(&key);
+    }
+    pods.delete(&Key::new("a", "db-0"));
+    assert_eq!(next().await, Some(Key::new("a", "db")));
+}
