@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerStatus, ObjectReference, Po
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Preconditions};
+use kube::core::Status;
 use kube::{Api, Resource};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -51,9 +52,14 @@ pub(crate) fn is_namespace_terminating(error: &kube::Error) -> bool {
 /// the watch triggers another reconciliation.
 pub(crate) fn ignore_gone_or_changed<T>(outcome: Result<T, kube::Error>) -> Result<(), kube::Error> {
     match outcome {
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) && !is_denied_by_webhook(&status) => Ok(()),
         outcome => outcome.map(drop),
     }
+}
+
+/// True if a webhook has denied a write. It can do so with any code, such as 404 or 409.
+pub(crate) fn is_denied_by_webhook(status: &Status) -> bool {
+    status.message.starts_with("admission webhook ")
 }
 
 /// Deletes an object, unless it is gone or another one has taken its name.
@@ -214,4 +220,21 @@ pub(crate) fn next_available_seconds(pods: &[Arc<Pod>], min_ready_seconds: i32, 
             .filter(|left| *left > 0)
     };
     pods.iter().filter(|pod| is_active(pod)).filter_map(left).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_denial_of_a_webhook_does_not_count_as_a_changed_object() {
+        let is_ignored = |code, message| {
+            let status = Status::failure(message, "").with_code(code).boxed();
+            ignore_gone_or_changed::<()>(Err(kube::Error::Api(status))).is_ok()
+        };
+        for code in [404, 409] {
+            assert!(is_ignored(code, "the object has changed"));
+            assert!(!is_ignored(code, r#"admission webhook "a" denied the request: the replica is still syncing"#));
+        }
+    }
 }

@@ -6,7 +6,7 @@
 
 use crate::Context;
 use crate::discover;
-use crate::objects::{created, ignore_gone_or_changed, name};
+use crate::objects::{created, ignore_gone_or_changed, is_denied_by_webhook, name};
 use api_client::errors::is_too_large;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, lists};
@@ -57,7 +57,9 @@ impl Migration {
             Some(kind) if kind.supports("list") && kind.supports("patch") => match self.migrate(&kind.resource).await {
                 Ok(()) => None,
                 Err(Error::Api(status)) if matches!(status.code, 400 | 403 | 405 | 413 | 422) => Some(status.message),
-                Err(Error::Api(status)) if is_denied_as_gone_or_changed(&status) => Some(status.message),
+                Err(Error::Api(status)) if matches!(status.code, 404 | 409) && is_denied_by_webhook(&status) => {
+                    Some(status.message)
+                }
                 Err(error) => return Err(error),
             },
             Some(_) => Some("the resource does not support list and patch".to_owned()),
@@ -95,7 +97,6 @@ impl Migration {
                 match api.patch_metadata(&key.name, &PatchParams::default(), &patch).await {
                     // Encryption makes objects larger. A retry would fail again, and never reach the later objects.
                     Err(Error::Api(status)) if is_too_large(&status) => too_large = too_large.or(Some(key)),
-                    Err(Error::Api(status)) if is_denied_as_gone_or_changed(&status) => return Err(Error::Api(status)),
                     patched => ignore_gone_or_changed(patched)?,
                 }
             }
@@ -161,11 +162,6 @@ async fn read_page(
         }
         outcome => outcome,
     }
-}
-
-/// True if a webhook has denied a write with 404 or 409. The object then still exists in its old stored form.
-fn is_denied_as_gone_or_changed(status: &Status) -> bool {
-    matches!(status.code, 404 | 409) && status.message.starts_with("admission webhook ")
 }
 
 fn has_condition(migration: &StorageVersionMigration, type_: &str) -> bool {

@@ -56,7 +56,7 @@ impl Controller {
             client: (context.client_for)(NAME),
             context: context.clone(),
             recorder: context.recorder.named(COMPONENT),
-            queue: Queue::new("persistentvolumes"),
+            queue: Queue::with_backoff_max("persistentvolumes", BINDING_CHECK),
             bindings: Writes::new(&context.informers.volumes),
         });
         let own = Arc::clone(&controller);

@@ -410,3 +410,16 @@ async fn a_claim_gets_no_second_volume_while_the_informers_do_not_show_its_bindi
     let claim_of = |path| server.get(path).unwrap()["spec"]["claimRef"]["name"].clone();
     assert_eq!([VOLUME, SMALLER].map(claim_of), [json!("data"), Value::Null]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_is_repeated_soon_after_a_long_outage() {
+    let server = Server::default();
+    server.fail_requests(Some(500));
+    let context = testing::context(&server.client());
+    controller::start(&context);
+    context.informers.volumes.apply(testing::typed(json!({"metadata": {"name": "v"}, "spec": {}})));
+    tokio::time::sleep(Duration::from_secs(700)).await;
+    assert!(!server.writes().is_empty());
+    tokio::time::sleep(Duration::from_secs(16)).await;
+    assert!(!server.writes().is_empty());
+}
