@@ -91,6 +91,11 @@ impl Plugins {
         Ok(plugins)
     }
 
+    /// True if the plugin needs no flag to be enabled.
+    pub fn is_on_by_default(name: &str) -> bool {
+        bits(&[name.to_owned()]).is_ok_and(|bits| bits & !ON_BY_DEFAULT == 0)
+    }
+
     pub(crate) fn has(&self, plugin: Plugin) -> bool {
         (ON_BY_DEFAULT | self.enabled) & !self.disabled & plugin.bit() != 0
     }

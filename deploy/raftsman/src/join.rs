@@ -10,7 +10,9 @@
 pub(crate) mod client;
 pub(crate) mod server;
 
+use crate::config::Settings;
 use anyhow::{Context, Result};
+use api::admission::Plugins;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -39,6 +41,8 @@ struct Request {
     secret: String,
     name: String,
     peer_url: String,
+    /// See [`security_flags`]. Earlier releases do not send them.
+    security_flags: Option<Vec<String>>,
 }
 
 /// Everything that the servers of a cluster have in common.
@@ -79,6 +83,19 @@ impl FromStr for Token {
         };
         parse().context("--token: not a token that `raftsman member add` printed")
     }
+}
+
+/// The given flags that restrict or record requests. A join does not copy them or their files, and users could avoid them through a
+/// server without them.
+fn security_flags(settings: &Settings) -> Vec<String> {
+    let files = [
+        ("--authorization-config", &settings.authorization_config),
+        ("--admission-control-config-file", &settings.admission_control_config_file),
+        ("--audit-policy-file", &settings.audit_policy_file),
+    ];
+    let files = files.into_iter().filter(|(_, file)| file.is_some()).map(|(flag, _)| flag.to_owned());
+    let plugins = settings.enable_admission_plugins.iter().filter(|name| !Plugins::is_on_by_default(name));
+    files.chain(plugins.map(|name| format!("--enable-admission-plugins={name}"))).collect()
 }
 
 pub(crate) fn hash(bytes: &[u8]) -> [u8; 32] {

@@ -112,6 +112,7 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
         secret: hex::encode(token.secret),
         name: own.name.clone().unwrap_or_default(),
         peer_url: own.listen_peer_urls.clone().unwrap_or_default(),
+        security_flags: Some(super::security_flags(settings)),
     };
     let body = serde_json::to_vec(&body)?;
     ensure!(body.len() <= REQUEST_BYTES_MAX, "the name of this server is too long");

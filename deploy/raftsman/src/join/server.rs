@@ -3,7 +3,7 @@
 //! Anyone can connect to the port. Time, size and number of connections are limited; above the limit, the oldest connection
 //! of the address with the most connections ends, so that one address cannot keep out new servers.
 
-use super::{PATH, REQUEST_BYTES_MAX, Request, Response, Token, hash, unhex};
+use super::{PATH, REQUEST_BYTES_MAX, Request, Response, Token, hash, security_flags, unhex};
 use crate::config::Config;
 use crate::files;
 use crate::pki::{ENCRYPTION_FILE, Pki};
@@ -79,6 +79,8 @@ struct Invitations {
 /// A token that was created.
 struct Invitation {
     secret_hash: [u8; 32],
+    /// The token ends when this CA is removed. Otherwise a leaked token would get the keys of the next one.
+    ca_hash: [u8; 32],
     expires: Instant,
     /// Name and peer URL of the server that uses it. Only this one may use it again, if it did not get the response.
     used_by: Option<(String, String)>,
@@ -142,6 +144,7 @@ impl Admission {
         let expires = Instant::now() + ttl;
         invitations.valid.push(Invitation {
             secret_hash: hash(&token.secret),
+            ca_hash: token.ca_hash,
             expires,
             used_by: None,
             member_id: None,
@@ -269,6 +272,7 @@ impl Admission {
             return Err(Rejection(StatusCode::FORBIDDEN, "the server that used this token was removed".to_owned()));
         }
         let rejected = |error: anyhow::Error| Rejection(StatusCode::CONFLICT, format!("{error:#}"));
+        self.check_ca(invitation).and_then(|()| self.check_security_flags(request)).map_err(rejected)?;
         // Before the member is added: this request ends if the client disconnects, and the store may add the member all the same.
         let unused = invitation.used_by.replace(server.clone()).is_none();
         match self.add(&server, existing).await {
@@ -283,6 +287,25 @@ impl Admission {
         }
         tracing::info!(server = request.name, url = request.peer_url, "a new server joins");
         self.response().map_err(rejected)
+    }
+
+    fn check_ca(&self, invitation: &Invitation) -> Result<()> {
+        let trusted = daemon::certificates::from_pem(self.pki.ca_certificate()?.as_bytes())?;
+        ensure!(trusted.iter().any(|ca| hash(ca) == invitation.ca_hash), "the CA of this token was removed");
+        Ok(())
+    }
+
+    fn check_security_flags(&self, request: &Request) -> Result<()> {
+        let mut missing = security_flags(self.settings.access.given());
+        missing.retain(|flag| request.security_flags.as_ref().is_some_and(|own| !own.contains(flag)));
+        ensure!(
+            missing.is_empty(),
+            "the new server lacks security settings of the server {:?}: {}. Copy these settings and their files, and run the command \
+             again with the same token",
+            self.settings.server,
+            missing.join(", ")
+        );
+        Ok(())
     }
 
     /// Adds a member to the store and returns its id, unless an earlier request has added it as `existing`. A server that has started
@@ -383,7 +406,7 @@ mod tests {
         let (_, token) = admission.invite(Duration::from_secs(60)).await.unwrap();
         let request = |name: &str| {
             let peer_url = "https://127.0.0.1:1".to_owned();
-            Request { secret: hex::encode(token.secret), name: name.to_owned(), peer_url }
+            Request { secret: hex::encode(token.secret), name: name.to_owned(), peer_url, security_flags: None }
         };
         // The client disconnects while the store adds its member.
         let first = request("b");

@@ -56,7 +56,11 @@ async fn join(data_dir: &Path, url: &str, token: &str, name: &str) -> Result<Set
 }
 
 async fn join_from(data_dir: &Path, url: &str, token: &str, name: &str, peer_port: &str) -> Result<Settings> {
-    let rest = format!("join = {url:?}\ntoken = {token:?}\nname = {name:?}\npeer-port = {peer_port}");
+    join_with(data_dir, url, token, &format!("name = {name:?}\npeer-port = {peer_port}")).await
+}
+
+async fn join_with(data_dir: &Path, url: &str, token: &str, rest: &str) -> Result<Settings> {
+    let rest = format!("join = {url:?}\ntoken = {token:?}\n{rest}");
     let settings = settings(data_dir, &rest);
     // It has a runtime of its own.
     let joined = tokio::task::spawn_blocking(move || client::join(settings.clone(), settings)).await.unwrap()?;
@@ -354,4 +358,43 @@ async fn a_server_with_its_state_in_etcd_does_not_join() {
     let token = Token { secret: [1; 16], ca_hash: [1; 32] }.to_string();
     let error = join(folder.path(), "https://127.0.0.1:1", &token, "b").await.unwrap_err();
     assert!(error.to_string().contains("has the data of another cluster"), "{error:#}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_cannot_join_without_the_security_settings_of_the_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = "authorization-config = '/a'\nadmission-control-config-file = '/b'\naudit-policy-file = '/c'\naudit-log-path = '/d'";
+    let all = format!("{files}\nenable-admission-plugins = ['NodeRestriction', 'AlwaysPullImages']");
+    let (admission, member, _supervisor) = admission_with(&folder.path().join("a"), &all).await;
+    let (url, token) = admission.invite(Duration::from_secs(60)).await.unwrap();
+    let join = async |rest: &str| {
+        join_with(&folder.path().join("b"), &url, &token.to_string(), &format!("name = 'b'\npeer-port = 1\n{rest}"))
+            .await
+    };
+
+    let error = format!("{:#}", join("").await.map(drop).unwrap_err());
+    let missing = ": --authorization-config, --admission-control-config-file, --audit-policy-file, \
+                   --enable-admission-plugins=AlwaysPullImages.";
+    assert!(error.contains(missing), "{error}");
+    assert_eq!(member.members().peer_urls().len(), 1);
+    join(&format!("{files}\nenable-admission-plugins = ['AlwaysPullImages']")).await.unwrap();
+    member.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_ends_when_its_ca_is_removed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    let (admission, member, _supervisor) = admission(&path("a")).await;
+    let (url, old) = admission.invite(Duration::from_secs(60)).await.unwrap();
+    std::fs::rename(path("a/pki"), path("old")).unwrap();
+    Pki::create(&path("a/pki")).unwrap().ensure_server("default", &["127.0.0.1".to_owned()]).unwrap();
+
+    // The hash of the new CA is public.
+    let (_, new) = admission.invite(Duration::from_secs(60)).await.unwrap();
+    let forged = Token { ca_hash: new.ca_hash, ..old };
+    let error = join(&path("b"), &url, &forged.to_string(), "b").await.map(drop).unwrap_err();
+    assert!(format!("{error:#}").contains("the CA of this token was removed"), "{error:#}");
+    join(&path("b"), &url, &new.to_string(), "b").await.unwrap();
+    member.shut_down().await;
 }
