@@ -1,6 +1,5 @@
 //! Checks that the user may perform the request. Health and version endpoints are open to all clients.
 
-use crate::auth::UserInfo;
 use crate::auth::authz::{Attributes, Authorizer, Decision};
 use crate::auth::user::ANONYMOUS;
 use crate::filters::request_info::RequestInfo;
@@ -101,6 +100,7 @@ fn annotate(cx: &RequestContext, is_allowed: bool, reason: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::UserInfo;
     use ::http::Method;
 
     async fn error(path: &str) -> Option<String> {

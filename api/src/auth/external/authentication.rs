@@ -2,7 +2,7 @@
 
 use super::cache::Cache;
 use super::jwt::{self, Issuer, Keys, Token};
-use super::remote::Remote;
+use super::remote::{Remote, with_retries};
 use super::{Files, Settings};
 use crate::auth::UserInfo;
 use crate::auth::tokens::{TokenError, Verified, common_audiences};
@@ -16,6 +16,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -196,27 +197,31 @@ impl Webhook {
             let spec = json!({"token": token, "audiences": audiences});
             json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec}).to_string()
         };
-        let review = encode();
-        if let Some(known) = self.cached(&review) {
+        // The review is encoded again after each wait, because the memory limit does not count it.
+        if let Some(known) = self.cached(&encode()) {
             return Ok(known);
         }
-        let (queue, since) = (client.map(|address| network(address).to_string()).unwrap_or_default(), Instant::now());
-        // Free the review while waiting: the memory limit does not count it.
-        drop(review);
-        let turn = self.turns.take_by_key(&queue, WEBHOOK_TIMEOUT).await;
-        let review = encode();
-        // An earlier call may have had the same token.
-        if let Some(known) = self.cached(&review) {
-            return Ok(known);
-        }
-        let remaining = WEBHOOK_TIMEOUT.saturating_sub(since.elapsed());
-        let status = match turn {
-            Ok(turn) => self.remote.review_with_retries(&review, remaining, &turn.into()).await,
-            Err(_) => Err(outbound::Error::Timeout),
+        let queue = &client.map(|address| network(address).to_string()).unwrap_or_default();
+        // Each attempt takes its own turn. Otherwise a few guessed tokens could keep all turns during their pauses.
+        let attempt = |timeout: Duration| async move {
+            let since = Instant::now();
+            let turn = self.turns.take_by_key(queue, timeout).await.map_err(|_| outbound::Error::Timeout)?;
+            let review = encode();
+            // An earlier call may have had the same token.
+            if let Some(known) = self.cached(&review) {
+                return Ok(Break(known));
+            }
+            let status = self.remote.review(&review, timeout.saturating_sub(since.elapsed()), turn.into()).await?;
+            Ok(Continue((review, status)))
         };
-        let status = status
-            .map_err(|error| error.to_string())
-            .inspect_err(|error| tracing::warn!(error, "failed to call the token webhook"))?;
+        let (review, status) = match with_retries(WEBHOOK_TIMEOUT, attempt).await {
+            Ok(Break(known)) => return Ok(known),
+            Ok(Continue(called)) => called,
+            Err(error) => {
+                tracing::warn!(%error, "failed to call the token webhook");
+                return Err(error.to_string());
+            }
+        };
         let user = Option::<ReviewedUser>::deserialize(&status["user"])
             .inspect_err(|error| tracing::warn!(%error, "failed to decode the user from the token webhook"))
             .map_err(|_| "failed to decode the user from the token webhook")?

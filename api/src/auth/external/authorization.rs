@@ -3,7 +3,7 @@
 mod spec;
 
 use super::cache::Cache;
-use super::remote::Remote;
+use super::remote::{Remote, with_retries};
 use super::{Expression, Files, Settings};
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
@@ -292,10 +292,8 @@ impl Webhook {
     /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
     /// could repeat a request until a single call fails.
     async fn call(&self, review: &str, turn: &Arc<OwnedSemaphorePermit>) -> Result<Value, Error> {
-        match self.denies_on_failure {
-            true => self.remote.review(review, self.timeout, Arc::clone(turn)).await,
-            false => self.remote.review_with_retries(review, self.timeout, turn).await,
-        }
+        let attempt = |timeout| self.remote.review(review, timeout, Arc::clone(turn));
+        if self.denies_on_failure { attempt(self.timeout).await } else { with_retries(self.timeout, attempt).await }
     }
 }
 

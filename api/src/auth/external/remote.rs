@@ -99,24 +99,20 @@ impl Remote {
         };
         self.finisher.run(call).await
     }
+}
 
-    /// As [`Self::review`], but repeats the call after a transient failure, within the timeout.
-    pub(super) async fn review_with_retries(
-        &self,
-        review: &str,
-        timeout: Duration,
-        turn: &Arc<OwnedSemaphorePermit>,
-    ) -> Result<Value, Error> {
-        let deadline = Instant::now() + timeout;
-        let remaining = || deadline.saturating_duration_since(Instant::now());
-        let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
-        loop {
-            match (self.review(review, remaining(), Arc::clone(turn)).await, pauses.next()) {
-                (Err(error), Some(pause)) if error.is_transient() && pause < remaining() => {
-                    tokio::time::sleep(pause).await
-                }
-                (outcome, _) => return outcome,
-            }
+/// Repeats a call after a transient failure, within the timeout. Each attempt gets the remaining time.
+pub(super) async fn with_retries<T, F: Future<Output = Result<T, Error>>>(
+    timeout: Duration,
+    attempt: impl Fn(Duration) -> F,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + timeout;
+    let remaining = || deadline.saturating_duration_since(Instant::now());
+    let mut pauses = RETRY_PAUSES_MILLISECONDS.into_iter().map(Duration::from_millis);
+    loop {
+        match (attempt(remaining()).await, pauses.next()) {
+            (Err(error), Some(pause)) if error.is_transient() && pause < remaining() => tokio::time::sleep(pause).await,
+            (outcome, _) => return outcome,
         }
     }
 }

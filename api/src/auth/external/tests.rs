@@ -615,3 +615,19 @@ async fn an_empty_ca_file_does_not_select_the_cas_of_the_machine() {
     let error = authorization::read(&settings, &mut Files::default()).unwrap_err();
     assert!(error.contains("ca.pem is empty"), "{error}");
 }
+
+#[tokio::test]
+async fn tokens_that_wait_for_a_retry_do_not_keep_a_valid_one_from_the_webhook() {
+    let server = Server::start(|_, review| match review["spec"]["token"] == "good" {
+        true => json!({"status": {"authenticated": true, "user": {"username": "jane"}}}),
+        false => json!("unready"),
+    })
+    .await;
+    let folder = TempDir::new().unwrap();
+    let tokens =
+        load(Settings { token_webhook: kubeconfig(&folder, &server, "/"), ..Settings::default() }).unwrap().tokens;
+    let verify = |token| Box::pin(tokio::task::unconstrained(tokens.verify(token, &[])));
+    let all = std::iter::repeat_n("bad", crate::outbound::CALLS_MAX).chain(["good"]).map(verify);
+    let (first, ..) = futures::future::select_all(all).await;
+    assert!(first.is_ok());
+}
