@@ -1,7 +1,7 @@
 //! Creates the claims of pods from the StatefulSet's templates, and sets their owners.
 
 use super::{identity, retention};
-use crate::objects::{error_message, name, uid};
+use crate::objects::{controller_of, error_message, ignore_gone_or_changed, name, uid};
 use crate::ownership;
 use crate::replacements::Replacements;
 use api_client::events::Level;
@@ -162,31 +162,49 @@ impl Claims {
         Ok(())
     }
 
-    /// Removes the set and its pods as owners from the claims that must outlive them, also from claims without a pod. Returns true
-    /// if a claim has changed.
-    pub(super) async fn retain(&self, set: &StatefulSet, pods: &[Arc<Pod>]) -> Result<bool, Failure> {
+    /// Removes these owners from the claims of the set, also from those without a pod. Returns true if a claim has lost its owner.
+    ///
+    /// # Errors
+    /// A claim could not be written. The others were written nevertheless, unless many have failed.
+    pub(super) async fn release(&self, set: &StatefulSet, owners: &[&str]) -> Result<bool, Failure> {
         let templates = set.spec.volume_claim_templates.iter().flatten();
         let templates: HashSet<&str> = templates.map(|template| name(&template.metadata)).collect();
-        let (api, key, mut has_changed) = (self.api(set), Key::of(set), false);
-        for owner in retention::retaining_owners(set, pods) {
-            for claim in self.informer.index().owned_by(&key.namespace, owner) {
-                let own = name(&claim.metadata);
-                if !identity::template_name(set, own).is_some_and(|template| templates.contains(template)) {
-                    continue;
-                }
-                let mut changed = PersistentVolumeClaim::clone(&claim);
-                changed.metadata.owner_references.get_or_insert_default().retain(|reference| reference.uid != owner);
-                let written = api.replace(own, &PostParams::default(), &changed).await.map_err(|error| {
-                    let failure = Failure::of_owners(own, &error);
-                    self.recorder.event(set, Level::Warning, "FailedUpdate", failure.to_string());
-                    failure
-                })?;
-                self.writes.record(&key, &written);
-                // A webhook can restore the reference.
-                has_changed |= written.metadata.resource_version != claim.metadata.resource_version;
+        let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
+        let mut claims: Vec<_> =
+            owners.iter().flat_map(|owner| self.informer.index().owned_by(namespace, owner)).collect();
+        claims.retain(|claim| {
+            identity::template_name(set, name(&claim.metadata)).is_some_and(|template| templates.contains(template))
+        });
+        let (mut has_changed, mut failures) = (false, Vec::new());
+        for claim in claims {
+            match self.remove_controller(set, PersistentVolumeClaim::clone(&claim)).await {
+                Ok(is_removed) => has_changed |= is_removed,
+                Err(failure) => failures.push(failure),
+            }
+            if failures.len() >= FAILURES_MAX {
+                break;
             }
         }
-        Ok(has_changed)
+        failures.pop().map_or(Ok(has_changed), Err)
+    }
+
+    /// Returns false if a webhook has restored the reference.
+    async fn remove_controller(&self, set: &StatefulSet, mut claim: PersistentVolumeClaim) -> Result<bool, Failure> {
+        claim.metadata.owner_references.get_or_insert_default().retain(|owner| owner.controller != Some(true));
+        let own = name(&claim.metadata);
+        match self.api(set).replace(own, &PostParams::default(), &claim).await {
+            Ok(written) => {
+                self.writes.record(&Key::of(set), &written);
+                Ok(controller_of(&written.metadata).is_none())
+            }
+            Err(error) => {
+                let failure = Failure::of_owners(own, &error);
+                if ignore_gone_or_changed::<()>(Err(error)).is_err() {
+                    self.recorder.event(set, Level::Warning, "FailedUpdate", failure.to_string());
+                }
+                Err(failure)
+            }
+        }
     }
 
     async fn change_owners(

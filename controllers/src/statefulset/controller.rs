@@ -1,8 +1,8 @@
 //! Watches StatefulSets and their pods, and carries out the plan.
 
 use super::claims::{Claims, Failure};
-use super::identity;
 use super::plan::{self, Observed, Plan, Step};
+use super::{identity, retention};
 use crate::history::{self, History, Source};
 use crate::objects::{
     controller_of, ignore_gone_or_changed, is_finished, is_namespace_terminating, is_terminating, name, uid,
@@ -158,14 +158,14 @@ impl Controller {
         };
         queue_when_available(&self.queue, &key, &pods, set.spec.min_ready_seconds, observed.now);
         // Before the plan, which can wait forever for one pod. The changed claims queue the set again.
-        let retained = self.claims.retain(&set, &pods).await;
-        let plan = if let Ok(false) = retained { plan::plan(&observed) } else { Plan::default() };
+        let released = self.claims.release(&set, &retention::retaining_owners(&set, &pods)).await;
+        let plan = if let Ok(true) = released { Plan::default() } else { plan::plan(&observed) };
         let outdated = plan.outdated;
-        let outcome = retained.and(self.carry_out(&observed, &key, plan).await);
+        let outcome = self.carry_out(&observed, &key, plan).await;
         let status = plan::status(&observed, if outcome.is_ok() { outdated } else { 0 });
         self.update_status(&set, &key, &sets, status).await?;
         clean_up(&set, &history, &observed, &revisions).await?;
-        outcome.map(|()| Next::Wait)
+        outcome.and(released).map(|_| Next::Wait)
     }
 
     /// Updates the status of a set that is being deleted. The garbage collector may already have deleted its revisions, so their
@@ -324,6 +324,10 @@ impl Controller {
     }
 
     async fn delete(&self, set: &StatefulSet, key: &Key, pod: &Arc<Pod>) -> Result<(), Failure> {
+        // The release at the start of the reconciliation may have failed.
+        if !retention::deletes_with_pod(set, pod) {
+            self.claims.release(set, &[uid(&pod.metadata)]).await?;
+        }
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         let preconditions = Preconditions { uid: pod.metadata.uid.clone(), resource_version: None };
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };

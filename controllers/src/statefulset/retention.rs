@@ -33,9 +33,9 @@ pub(super) fn owners(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod
 }
 
 /// The uids of the set and those of its pods whose deletion must not delete claims.
-pub(super) fn retaining_owners<'a>(set: &'a StatefulSet, pods: &'a [Arc<Pod>]) -> impl Iterator<Item = &'a str> {
+pub(super) fn retaining_owners<'a>(set: &'a StatefulSet, pods: &'a [Arc<Pod>]) -> Vec<&'a str> {
     let pods = pods.iter().filter(|pod| !deletes_with_pod(set, pod)).map(|pod| uid(&pod.metadata));
-    pods.chain((!deletes_when_deleted(set)).then(|| uid(&set.metadata)))
+    pods.chain((!deletes_when_deleted(set)).then(|| uid(&set.metadata))).collect()
 }
 
 /// True if another object controls a claim that the set should delete.
@@ -64,7 +64,8 @@ fn deletes_when_deleted(set: &StatefulSet) -> bool {
     policy.and_then(|policy| policy.when_deleted.as_deref()) == Some("Delete")
 }
 
-fn deletes_with_pod(set: &StatefulSet, pod: &Pod) -> bool {
+/// True if the claims of a pod are deleted with it.
+pub(super) fn deletes_with_pod(set: &StatefulSet, pod: &Pod) -> bool {
     let is_surplus = ordinal(set, pod).is_none_or(|ordinal| !ordinals(set).contains(&ordinal));
     is_surplus && deletes_when_scaled(set)
 }

@@ -411,3 +411,25 @@ async fn a_set_is_queued_when_a_foreign_pod_frees_one_of_its_names() {
     pods.delete(&Key::new("a", "db-0"));
     assert_eq!(next().await, Some(Key::new("a", "db")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_that_cannot_be_released_keeps_only_its_own_pod() {
+    let cluster = Cluster::running("Retain", "Delete").await;
+    let owner = cluster.server.get(&format!("{PODS}/db-1")).unwrap()["metadata"]["uid"].take();
+    let reference = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-1", "uid": owner, "controller": true});
+    cluster.change(&format!("{CLAIMS}/data-db-1"), |claim| claim["metadata"]["ownerReferences"] = json!([reference]));
+    for pod in ["db-0", "db-1"] {
+        cluster.change(&format!("{PODS}/{pod}"), |pod| pod["status"]["phase"] = json!("Failed"));
+    }
+    cluster.change(SET, |set| {
+        set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] = json!("Retain");
+        set["spec"]["podManagementPolicy"] = json!("Parallel");
+    });
+    // The informer has an old version of this claim, so all its writes fail.
+    let path = format!("{CLAIMS}/data-db-1");
+    cluster.server.put(&path, cluster.server.get(&path).unwrap());
+
+    cluster.controller.reconcile(Key::new("a", "db")).await.unwrap_err();
+    assert_eq!(cluster.owned_claims(), 1);
+    assert_eq!(["db-0", "db-1"].map(|pod| cluster.server.get(&format!("{PODS}/{pod}")).is_some()), [false, true]);
+}
