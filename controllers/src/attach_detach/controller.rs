@@ -204,7 +204,11 @@ impl Controller {
                 match self.attach(&api, volume, &key.name).await {
                     // The rejection of one volume must not block the others of the node.
                     Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429 => {
-                        self.report_failure(volume, pods, &status.message);
+                        // A conflict with an attachment that the informer does not show yet follows a write with a lost response.
+                        let shown = self.informers.attachments.index().get(&Key::of(&volume.attachment(&key.name)));
+                        if status.code != 409 || shown.is_some() {
+                            self.report_failure(volume, pods, &status.message);
+                        }
                         rejection = Some(kube::Error::Api(status));
                     }
                     outcome => outcome?,

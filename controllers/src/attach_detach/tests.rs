@@ -240,7 +240,8 @@ async fn a_volume_is_not_detached_from_a_node_whose_copy_is_outdated() {
 fn add_pod_with_volume(informers: &Informers, node: &str, name: &str) {
     let annotations = json!({"volumes.kubernetes.io/controller-managed-attach-detach": "true"});
     informers.nodes.apply(typed(json!({"metadata": {"name": node, "annotations": annotations}})));
-    let spec = json!({"csi": {"driver": "b", "volumeHandle": name}, "claimRef": {"namespace": "n", "name": name}});
+    let spec = json!({"csi": {"driver": "b", "volumeHandle": name}, "accessModes": ["ReadWriteMany"],
+        "claimRef": {"namespace": "n", "name": name}});
     informers.volumes.apply(typed(json!({"metadata": {"name": name}, "spec": spec})));
     let metadata = json!({"name": name, "namespace": "n", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}});
     informers.claims.apply(typed(json!({"metadata": metadata, "spec": {"volumeName": name}})));
@@ -269,15 +270,21 @@ async fn many_nodes_get_their_volumes_as_fast_as_the_informer_follows() {
 
 #[tokio::test(start_paused = true)]
 async fn a_rejected_attachment_is_reported_and_blocks_no_other_volume_of_the_node() {
-    // The informer does not show this attachment, so its creation conflicts.
-    let server = Server::default();
-    server.put(&format!("{ATTACHMENTS}/{ON_C}"), json!({"metadata": {"name": ON_C}}));
-    let (context, events) = context_with_events(&server.client());
-    for volume in ["a", "z"] {
-        add_pod_with_volume(&context.informers, "c", volume);
+    // An attachment with the same name remains from a deleted PersistentVolume, or was just created by a request that has failed.
+    for (is_leftover, expected) in [(true, &[true][..]), (false, &[])] {
+        let (server, spec) = (Server::default(), json!({"nodeName": "c", "source": {"persistentVolumeName": "gone"}}));
+        let existing = json!({"metadata": {"name": ON_C}, "spec": spec});
+        server.put(&format!("{ATTACHMENTS}/{ON_C}"), existing.clone());
+        let (context, events) = context_with_events(&server.client());
+        for volume in ["a", "z"] {
+            add_pod_with_volume(&context.informers, "c", volume);
+        }
+        if is_leftover {
+            context.informers.attachments.apply(typed(existing));
+        }
+        Controller::new(&context).reconcile(&Key::new("", "c")).await.unwrap_err();
+        assert_eq!(server.objects().len(), 2);
+        let is_failure = |event: &String| event.ends_with(r#"failed for volume "a" : AlreadyExists"#);
+        assert_eq!(posted_events(&events).await.iter().map(is_failure).collect::<Vec<_>>(), expected);
     }
-    Controller::new(&context).reconcile(&Key::new("", "c")).await.unwrap_err();
-    assert_eq!(server.objects().len(), 2);
-    let events = posted_events(&events).await;
-    assert!(events.len() == 1 && events[0].ends_with(r#"failed for volume "a" : AlreadyExists"#), "{events:?}");
 }
