@@ -13,10 +13,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
 use parking_lot::Mutex;
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// Writes of one claim for one pod, if they conflict with those of other clients.
@@ -43,6 +45,14 @@ struct Planned {
     new: Option<Arc<AllocationResult>>,
 }
 
+/// The pods with a pending write of one claim.
+#[derive(Default)]
+struct Sharers {
+    uids: HashSet<Arc<str>>,
+    /// Held during a write. Concurrent ones would conflict.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
 struct Written {
     claim: Key,
     uid: Option<String>,
@@ -64,13 +74,13 @@ pub struct Reservations {
     pub(super) listers: Arc<Listers>,
     /// Claims that are not written yet, by uid of the pod.
     planned: Mutex<HashMap<String, Vec<Planned>>>,
+    /// The same writes by claim.
+    sharers: Mutex<HashMap<Key, Sharers>>,
     /// New allocations, until the informer shows them.
     written: Mutex<Vec<Written>>,
     /// Allocations whose write has an unknown outcome, each with the time of its last failed request. The oldest one first.
     unconfirmed: Mutex<Vec<(Unconfirmed, Instant)>>,
-    /// Each claim is written under the lock that its hash selects, so the pods that share it do not cause conflicts.
-    writes: [tokio::sync::Mutex<()>; WRITES_IN_FLIGHT_MAX],
-    hasher: RandomState,
+    writes: Semaphore,
 }
 
 impl Reservations {
@@ -79,10 +89,10 @@ impl Reservations {
             client,
             listers,
             planned: Mutex::default(),
+            sharers: Mutex::default(),
             written: Mutex::default(),
             unconfirmed: Mutex::default(),
-            writes: Default::default(),
-            hasher: RandomState::new(),
+            writes: Semaphore::new(WRITES_IN_FLIGHT_MAX),
         }
     }
 
@@ -101,17 +111,13 @@ impl Reservations {
     /// True if one of the claims has no capacity for the pod. Other pods count as soon as they are placed, because the members of a
     /// gang write their reservations only after all of them are.
     pub(super) fn is_any_full(&self, claims: &BTreeMap<Key, Arc<ResourceClaim>>, pod: &PodInfo) -> bool {
-        let planned = self.planned.lock();
-        let mut users: HashMap<&Key, HashSet<&str>> = (claims.iter())
-            .filter(|(_, claim)| !is_reserved_for(claim, &pod.pod))
-            .map(|(key, claim)| (key, consumers(claim).iter().map(|one| one.uid.as_str()).collect()))
-            .collect();
-        for (uid, own) in planned.iter().filter(|(uid, _)| *uid != pod.uid()) {
-            for one in own {
-                users.entry(&one.claim).and_modify(|users| users.extend([uid.as_str()]));
-            }
-        }
-        users.values().any(|users| users.len() >= CONSUMERS_MAX)
+        let sharers = self.sharers.lock();
+        claims.iter().filter(|(_, claim)| !is_reserved_for(claim, &pod.pod)).any(|(key, claim)| {
+            let written = consumers(claim);
+            let Some(Sharers { uids, .. }) = sharers.get(key) else { return written.len() >= CONSUMERS_MAX };
+            let only_written = written.iter().filter(|one| !uids.contains(one.uid.as_str())).count();
+            only_written + uids.len() - usize::from(uids.contains(pod.uid())) >= CONSUMERS_MAX
+        })
     }
 
     /// The allocations that other claims can still get through a late write. Call this before the informer is read.
@@ -136,18 +142,33 @@ impl Reservations {
     pub(super) fn reserve(&self, pod: &PodInfo, allocated: &[Arc<ResourceClaim>], new: impl Iterator<Item = Chosen>) {
         let allocated = allocated.iter().map(|claim| Planned::new(claim, None));
         let new = new.map(|(claim, allocation)| Planned::new(&claim, Some(allocation)));
-        self.planned.lock().insert(pod.uid().to_owned(), allocated.chain(new).collect());
+        let (planned, uid): (Vec<_>, Arc<str>) = (allocated.chain(new).collect(), pod.uid().into());
+        self.unreserve(pod);
+        for one in &planned {
+            self.sharers.lock().entry(one.claim.clone()).or_default().uids.insert(Arc::clone(&uid));
+        }
+        self.planned.lock().insert(pod.uid().to_owned(), planned);
     }
 
     /// Claims that were written stay reserved for the next attempt. Their controller releases them after the end of the pod.
     pub(super) fn unreserve(&self, pod: &PodInfo) {
-        self.planned.lock().remove(pod.uid());
+        let planned = self.planned.lock().remove(pod.uid());
+        for one in planned.into_iter().flatten() {
+            if let Entry::Occupied(mut sharers) = self.sharers.lock().entry(one.claim) {
+                sharers.get_mut().uids.remove(pod.uid());
+                if sharers.get().uids.is_empty() {
+                    sharers.remove();
+                }
+            }
+        }
     }
 
     pub(super) async fn write(&self, pod: &PodInfo) -> Result<(), Error> {
         let Some(planned) = self.planned.lock().get(pod.uid()).cloned() else { return Ok(()) };
         for planned in planned {
-            let _slot = self.writes[self.hasher.hash_one(&planned.claim) as usize % WRITES_IN_FLIGHT_MAX].lock().await;
+            let turn = self.sharers.lock().get(&planned.claim).map(|sharers| Arc::clone(&sharers.turn));
+            let _turn = turn.unwrap_or_default().lock_owned().await;
+            let _slot = self.writes.acquire().await?;
             // No quota or node limits the number of deleted pods.
             if self.listers.is_deleted(&pod.pod) {
                 return Err("pod does not exist any more".into());
@@ -322,6 +343,7 @@ mod tests {
         reservations.reserve(&pod, std::slice::from_ref(&claim), std::iter::empty());
         assert_eq!(Arc::strong_count(&claim), 1);
         reservations.write(&pod).await.unwrap();
+        assert!(reservations.sharers.lock().is_empty());
         let written: ResourceClaim = object(server.get(CLAIM_PATH).unwrap());
         assert!(is_reserved_for(&written, &pod.pod));
         assert_eq!(allocation(&written), allocation(&claim));
