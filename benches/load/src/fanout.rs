@@ -62,6 +62,9 @@ pub(crate) struct Arguments {
     /// Size of the value in each object, in bytes
     #[arg(long, default_value_t = 1024)]
     value_bytes: usize,
+    /// A label selector for all watches, such as `!absent`; it must match objects without labels
+    #[arg(long)]
+    selector: Option<String>,
 }
 
 pub(crate) async fn run(arguments: &Arguments) -> Result<bool> {
@@ -127,7 +130,8 @@ async fn open_watches(
     let connections =
         Connection::open_many(&server.target, arguments.connections, STREAM_WINDOW_BYTES, drivers).await?;
     let revision = writer.revision().await?;
-    let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps?watch=1&resourceVersion={revision}");
+    let selector = arguments.selector.as_ref().map(|selector| format!("&labelSelector={selector}")).unwrap_or_default();
+    let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps?watch=1&resourceVersion={revision}{selector}");
     // The second run of the writer continues the numbers of the first.
     let orders = Orders::new(writer.written(), writer.plan(arguments.rate * arguments.seconds));
     for (at, connection) in connections.iter().cycle().take(arguments.watchers).enumerate() {
