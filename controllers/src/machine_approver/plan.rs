@@ -40,6 +40,10 @@ pub(super) fn step(csr: &CertificateSigningRequest) -> Option<Step> {
         return Some(Step::Reserve { node, key: STANDARD.encode(parsed.certification_request_info.subject_pki.raw) });
     }
     let node = csr.spec.username.as_deref()?.strip_prefix(NODE_PREFIX).filter(|_| is_in(NODES))?;
+    // A certificate for `*` or `A` would also match the names of other nodes.
+    if !api_machinery::names::is_dns1123_subdomain(node).is_empty() {
+        return None;
+    }
     let (prefix, group, dns_names, purpose) = match signer {
         KUBELET_SERVING => (NODE_PREFIX, NODES, vec![machines::serving_name(node)], "server auth"),
         CLIENT => (machines::USER_PREFIX, machines::GROUP, Vec::new(), "client auth"),

@@ -58,6 +58,13 @@ fn machines_get_only_their_own_identities_and_no_name_that_a_server_can_have() {
     }
 }
 
+#[test]
+fn a_node_with_an_invalid_name_gets_no_certificate_that_matches_other_nodes() {
+    for (user, name) in [("system:node:*", "*.node.raftsman.invalid"), ("system:node:A", "A.node.raftsman.invalid")] {
+        assert_eq!(decide((user, NODE.1), KUBELET_SERVING, (user, NODE.1), &[name]), None, "{user}");
+    }
+}
+
 #[tokio::test]
 async fn a_name_is_reserved_for_the_first_key_unless_its_node_exists() {
     let client = Server::with([("/api/v1/nodes/old", json!({"metadata": {"name": "old"}}))]).client();

@@ -2,6 +2,7 @@
 
 use crate::join::hash;
 use anyhow::Result;
+use api_machinery::certificates::{parse_request, request_der};
 use api_machinery::machines;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use kube::api::PostParams;
@@ -74,12 +75,42 @@ pub(super) async fn submit(client: Client, csr: &CertificateSigningRequest) -> k
         Some(stored) => stored,
         None => api.create(&PostParams::default(), csr).await?,
     };
+    let is_own = stored.spec.signer_name == csr.spec.signer_name && public_key(&stored) == public_key(csr);
     let status = stored.status.unwrap_or_default();
     let rejection =
         status.conditions.into_iter().flatten().find(|one| matches!(one.type_.as_str(), "Denied" | "Failed"));
     Ok(match (rejection, status.certificate.filter(|pem| !pem.0.is_empty())) {
         (Some(condition), _) => Outcome::Rejected(condition.message.unwrap_or(condition.type_)),
         (None, Some(pem)) => Outcome::Issued(String::from_utf8_lossy(&pem.0).into_owned()),
-        (None, None) => Outcome::Pending(csr.name_any()),
+        (None, None) if is_own => Outcome::Pending(csr.name_any()),
+        // The agent must not ask an administrator to approve it.
+        (None, None) => Outcome::Rejected("another client has created a request with the same name".to_owned()),
     })
+}
+
+fn public_key(csr: &CertificateSigningRequest) -> Option<Vec<u8>> {
+    let der = request_der(&csr.spec.request.0).ok()?;
+    Some(parse_request(&der).ok()?.certification_request_info.subject_pki.raw.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_agent_does_not_wait_for_a_foreign_request_with_the_name_of_its_own() {
+        let [own_key, other_key] = [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
+        let request = |identity: Identity, key| identity.request("a", &[], key).unwrap();
+        let own = request(Identity::Node, &own_key);
+        for (mut earlier, waits) in [
+            (request(Identity::Node, &own_key), true),
+            (request(Identity::Node, &other_key), false),
+            (request(Identity::Machine, &own_key), false),
+        ] {
+            let client = api_client::testing::Server::default().client();
+            earlier.metadata = own.metadata.clone();
+            submit(client.clone(), &earlier).await.unwrap();
+            assert_eq!(matches!(submit(client, &own).await.unwrap(), Outcome::Pending(_)), waits);
+        }
+    }
 }
