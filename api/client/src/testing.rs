@@ -24,7 +24,8 @@ struct State {
     version: u64,
     log: Vec<String>,
     /// If set, every request fails with this status code.
-    failure: Option<u16>,
+    /// Code and message.
+    failure: Option<(u16, &'static str)>,
 }
 
 /// Body of the response, or status code and reason of an error.
@@ -58,7 +59,12 @@ impl Server {
 
     /// Makes every request fail with this status code, until called with `None`.
     pub fn fail_requests(&self, status: Option<u16>) {
-        self.state.lock().failure = status;
+        self.state.lock().failure = status.map(|code| (code, "InternalError"));
+    }
+
+    /// As [`Self::fail_requests`], with the message of an admission webhook.
+    pub fn deny_requests(&self, status: Option<u16>) {
+        self.state.lock().failure = status.map(|code| (code, r#"admission webhook "test" denied the request"#));
     }
 
     /// The requests since the last call, such as `DELETE /api/v1/namespaces/a/pods/p`.
@@ -112,8 +118,8 @@ fn status(code: u16, reason: &str) -> Value {
 impl State {
     fn handle(&mut self, method: &Method, path: &str, body: &Value) -> Outcome {
         self.log.push(format!("{method} {path}"));
-        if let Some(code) = self.failure {
-            return Err((code, "InternalError"));
+        if let Some(failure) = self.failure {
+            return Err(failure);
         }
         let subresource =
             ["/status", "/finalize", "/approval"].into_iter().find_map(|suffix| path.strip_suffix(suffix));

@@ -211,7 +211,10 @@ impl Controller {
     /// Creates and deletes pods. Returns the time until the next pod that has ended may be replaced.
     async fn carry_out(&self, observed: &Observed<'_>, key: &Key, plan: Plan) -> Result<Option<Duration>, kube::Error> {
         let set = observed.set;
-        let nodes = &plan.create;
+        // The creation stops at an error, so each retry begins with another node.
+        let mut nodes = plan.create;
+        let first = (self.queue.failures(key) as usize).checked_rem(nodes.len()).unwrap_or(0);
+        nodes.rotate_left(first);
         let build = |position: usize| from_template(set, template_for(set, observed.hash, &nodes[position]));
         let created = self.pods.create(set, Some(&set.spec.selector), key, nodes.len(), build).await;
         let (mut delete, mut next) = (plan.delete, None);

@@ -346,3 +346,30 @@ fn an_update_that_no_node_tolerates_keeps_the_pods_if_its_limits_are_percentages
         check(strategy, &["n1 a:NoSchedule"], &["p1 n1 ready"], "create [] delete [] ended []");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_pod_is_rejected_does_not_keep_the_set_from_other_nodes() {
+    use tower::ServiceExt;
+    let path = "/apis/apps/v1/namespaces/a/daemonsets/agent";
+    let server = Server::with([(path, json!(set(json!({}))))]);
+    let own = server.clone();
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let server = own.clone();
+        async move {
+            let (head, body) = request.into_parts();
+            let body = body.collect_bytes().await?;
+            server.deny_requests(String::from_utf8_lossy(&body).contains(r#"["n1"]"#).then_some(403));
+            server.service().oneshot(http::Request::from_parts(head, body.into())).await
+        }
+    });
+    let context = testing::context(&kube::Client::new(service, "a"));
+    for name in ["n1", "n2"] {
+        context.informers.nodes.apply(Node::clone(&node(name, "")));
+    }
+    super::controller::start(&context);
+    for _ in 0..10 {
+        context.informers.daemon_sets.apply(testing::typed(server.get(path).unwrap()));
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    assert_eq!(server.objects().iter().filter(|(path, _)| path.contains("/pods/")).count(), 1);
+}
