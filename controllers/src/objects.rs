@@ -1,12 +1,12 @@
 //! Accessors and checks for objects that several controllers need.
 
 use api_client::Cached;
+use api_client::errors::is_denied_by_webhook;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, ObjectReference, Pod, PodCondition, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::{DeleteParams, Preconditions};
-use kube::core::Status;
 use kube::{Api, Resource};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -55,11 +55,6 @@ pub(crate) fn ignore_gone_or_changed<T>(outcome: Result<T, kube::Error>) -> Resu
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) && !is_denied_by_webhook(&status) => Ok(()),
         outcome => outcome.map(drop),
     }
-}
-
-/// True if a webhook has denied a write. It can do so with any code, such as 404 or 409.
-pub(crate) fn is_denied_by_webhook(status: &Status) -> bool {
-    status.message.starts_with("admission webhook ")
 }
 
 /// Deletes an object, unless it is gone or another one has taken its name.
@@ -225,6 +220,7 @@ pub(crate) fn next_available_seconds(pods: &[Arc<Pod>], min_ready_seconds: i32, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kube::core::Status;
 
     #[test]
     fn the_denial_of_a_webhook_does_not_count_as_a_changed_object() {

@@ -5,7 +5,7 @@ use crate::objects::{
     next_available_seconds, uid,
 };
 use crate::ownership::check_selected;
-use api_client::errors::ignore_too_large;
+use api_client::errors::{ignore_too_large, is_denied_by_webhook};
 use api_client::events::Level;
 use api_client::{Informer, Key, Queue, Recorder, Writes};
 use futures::future::join_all;
@@ -160,7 +160,7 @@ impl Pods {
                     let message = format!("Deleted pod: {}", name(&pod.metadata));
                     self.recorder.event(owner, Level::Normal, "SuccessfulDelete", message);
                 }
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(kube::Error::Api(status)) if status.code == 404 && !is_denied_by_webhook(&status) => {}
                 Err(error) => {
                     let message = format!("Error deleting: {}", error_message(&error));
                     self.recorder.event(owner, Level::Warning, "FailedDelete", message);

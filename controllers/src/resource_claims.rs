@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const NAME: &str = "resource-claim-controller";
 const WORKERS: usize = 5;
-/// Longest time between two checks of a pod that waits for a template or an allocation.
+/// Longest time between two checks of a pod that waits for a template or an allocation, and between two attempts to release a claim.
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Annotation of a generated claim with the name of its entry in the pod.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
@@ -45,7 +45,7 @@ pub fn start(context: &Context) {
 
 /// Returns the queues of pods and of claims, which the informers fill.
 fn follow(context: &Context) -> (Queue<Key>, Queue<Key>) {
-    let (pods, claims) = (Queue::with_backoff_max("resource_claim_pod", RETRY_MAX), Queue::new("resource_claim"));
+    let [pods, claims] = ["resource_claim_pod", "resource_claim"].map(|name| Queue::with_backoff_max(name, RETRY_MAX));
     let (pod_keys, claim_keys, known) = (pods.clone(), claims.clone(), Arc::clone(&context.informers.resource_claims));
     context.informers.pods.on_change(move |delta| {
         let pod = delta.object().as_ref();

@@ -6,8 +6,8 @@
 
 use crate::Context;
 use crate::discover;
-use crate::objects::{created, ignore_gone_or_changed, is_denied_by_webhook, name};
-use api_client::errors::is_too_large;
+use crate::objects::{created, ignore_gone_or_changed, name};
+use api_client::errors::{is_denied_by_webhook, is_too_large};
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, lists};
 use jiff::Timestamp;

@@ -23,6 +23,11 @@ pub fn ignore_too_large(written: Result<(), kube::Error>) -> Result<(), kube::Er
     }
 }
 
+/// True if a webhook has denied a write. It can do so with any code, such as 404 or 409.
+pub fn is_denied_by_webhook(status: &Status) -> bool {
+    status.message.starts_with("admission webhook ")
+}
+
 /// True if kube has not sent a request because no object can have this name, such as one with `/` or `%`.
 pub fn is_invalid_name(error: &kube::Error) -> bool {
     matches!(error, kube::Error::BuildRequest(kube::core::request::Error::Validation(_)))

@@ -4,7 +4,7 @@ use super::plan::{self, Observed, Plan, Start};
 use super::schedule;
 use crate::Context;
 use crate::objects::{controller_of, error_message, is_namespace_terminating, name, uid};
-use api_client::errors::none_if_invalid_name;
+use api_client::errors::{is_denied_by_webhook, none_if_invalid_name};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
@@ -43,12 +43,12 @@ pub(super) struct Controller {
     /// Jobs that were created and deleted, and statuses that were written.
     jobs: Writes<Job>,
     statuses: Writes<CronJob>,
-    /// CronJobs whose schedule has changed. Times of the new schedule that have passed already do not count.
+    /// CronJobs whose schedule has changed. The change itself starts no run for a time that has passed, but a later event can.
     rescheduled: Mutex<HashSet<Key>>,
     /// The uid of each CronJob and the time of its last run. If the status cannot be written, and the Job is deleted when it ends,
     /// nothing else prevents a second run.
     last_runs: Mutex<HashMap<Key, (String, Timestamp)>>,
-    queue: Queue<Key>,
+    pub(super) queue: Queue<Key>,
 }
 
 impl Controller {
@@ -113,9 +113,13 @@ impl Controller {
             return Ok(schedule::wait(&observed, &schedule).map_or(Next::Wait, Next::After));
         }
         let plan = plan::plan(&observed);
-        let next = plan.next.map_or(Next::Wait, Next::After);
-        self.carry_out(&cron_job, &key, plan).await?;
-        Ok(next)
+        let next = plan.next;
+        if let Err(error) = self.carry_out(&cron_job, &key, plan).await {
+            // The backoff can be longer than the time until the next run.
+            next.inspect(|next| self.queue.add_after(key, *next));
+            return Err(error);
+        }
+        Ok(next.map_or(Next::Wait, Next::After))
     }
 
     /// The uids of active Jobs in the status that no longer exist. The informer can be older than the status, so the server is
@@ -218,14 +222,15 @@ impl Controller {
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
         match jobs.delete(name(job), &parameters).await {
             Ok(_) => {}
-            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+            Err(kube::Error::Api(status)) if status.code == 404 && !is_denied_by_webhook(&status) => return Ok(()),
             Err(error) => {
                 let message = format!("Deleted job: {}", error_message(&error));
                 self.recorder.event(cron_job, Level::Warning, "FailedDelete", message);
                 return Err(error);
             }
         }
-        if let Some(known) = self.context.informers.jobs.index().get(&Key::new(key.namespace.as_str(), name(job))) {
+        let known = self.context.informers.jobs.index().get(&Key::new(key.namespace.as_str(), name(job)));
+        if let Some(known) = known.filter(|known| known.metadata.uid == job.uid) {
             self.jobs.record_deletion(key, &known);
         }
         let message = format!("Deleted job {}", name(job));

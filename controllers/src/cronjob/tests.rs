@@ -271,3 +271,30 @@ fn an_interval_that_is_longer_than_the_starting_deadline_starts_jobs() {
     check(spec(), &[], &[], "11:06", "MissSchedule; wait 54m");
     check(spec(), &[], &[], "12:01", "start 12:00; wait 59m");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_run_does_not_delay_the_next_one() {
+    let server = Server::with([(CRON_JOB, cron_job(&json!({}), "10:00", &[]))]);
+    let context = testing::context(&server.client());
+    context.informers.cron_jobs.apply(testing::typed(server.get(CRON_JOB).unwrap()));
+    let controller = Controller::new(&context);
+    let key = controller.queue.next().await;
+    controller.queue.done(&key);
+    server.fail_requests(Some(500));
+    controller.reconcile(key, "2026-01-01T11:59:00Z".parse().unwrap()).await.unwrap_err();
+    assert!(tokio::time::timeout(Duration::from_secs(61), controller.queue.next()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_whose_deletion_a_webhook_denies_with_404_is_not_replaced() {
+    let server = Server::with([(CRON_JOB, cron_job(&json!({"concurrencyPolicy": "Replace"}), "10:00", &["old"]))]);
+    let own = server.clone();
+    let client = testing::client_with(&server, move |method, _| own.deny_requests((method == "DELETE").then_some(404)));
+    let context = testing::context(&client);
+    context.informers.cron_jobs.apply(testing::typed(server.get(CRON_JOB).unwrap()));
+    let mut old = job("old 10").as_ref().clone();
+    old.metadata.owner_references = Some(vec![testing::typed(json!({"uid": "u", "controller": true}))]);
+    context.informers.jobs.apply(old);
+    let next = Controller::new(&context).reconcile(Key::new("a", "c"), "2026-01-01T11:01:00Z".parse().unwrap()).await;
+    assert_eq!((next.is_err(), server.writes()), (true, vec![format!("DELETE {JOBS}/old")]));
+}

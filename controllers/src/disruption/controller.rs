@@ -26,6 +26,8 @@ const NAME: &str = "disruption-controller";
 const COMPONENT: &str = "controllermanager";
 /// kube-controller-manager has one worker for each queue.
 const WORKERS: usize = 1;
+/// Longest delay after the replicas of an owner could not be read. The budget allows no disruption meanwhile.
+const RETRY_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 
 pub fn start(context: &Context) {
     let controller = Controller::new(context);
@@ -101,6 +103,7 @@ impl Controller {
                 let text = format!("Failed to calculate the number of expected pods: {message}");
                 self.recorder.event(budget.as_ref(), Level::Warning, "CalculateExpectedPodCountFailed", text);
                 self.write(&budget, plan::failed(&budget, message, now)).await?;
+                self.queue.add_after(key, RETRY_MAX);
                 return Ok(Next::Retry);
             }
         };

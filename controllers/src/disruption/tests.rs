@@ -277,3 +277,26 @@ fn only_the_first_condition_of_a_type_counts() {
     let is_ready = crate::objects::ready_condition(&repeated("Ready")).is_some();
     assert_eq!((is_ready, plan::disruption_left(&repeated("DisruptionTarget"), now())), (false, None));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_budget_whose_owner_cannot_be_read_is_checked_again_within_30_seconds() {
+    let service = tower::service_fn(|request: http::Request<Body>| {
+        let (code, body) = respond(request.uri().path());
+        std::future::ready(http::Response::builder().status(code).body(Body::from(body.to_string().into_bytes())))
+    });
+    let context = crate::testing::context(&kube::Client::new(service, "a"));
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let metadata = json!({"name": "web", "namespace": "a", "ownerReferences": [job]});
+    context.informers.pods.apply(typed(json!({"metadata": metadata})));
+    context
+        .informers
+        .budgets
+        .apply(typed(json!({"metadata": metadata, "spec": {"maxUnavailable": 1, "selector": {}}})));
+    let controller = Controller::new(&context);
+    let next = async || tokio::time::timeout(std::time::Duration::from_secs(31), controller.queue.next()).await.ok();
+    while let Some(key) = next().await {
+        controller.queue.done(&key);
+    }
+    controller.reconcile(Key::new("a", "web")).await.unwrap();
+    assert_eq!(next().await, Some(Key::new("a", "web")));
+}

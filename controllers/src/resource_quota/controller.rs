@@ -6,6 +6,7 @@ use crate::informers::{MetadataInformer, on_metadata};
 use crate::objects::name;
 use crate::search::Search;
 use crate::{Context, Informers};
+use api_client::errors::is_denied_by_webhook;
 use api_client::lists;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue};
@@ -161,6 +162,7 @@ impl Controller {
             match quotas.replace_status(&key.name, &PostParams::default(), &quota).await {
                 Ok(_) if is_limit_new => pause = RECHECK_AFTER,
                 Ok(_) => {}
+                Err(Error::Api(status)) if is_denied_by_webhook(&status) => return Err(Error::Api(status)),
                 Err(Error::Api(status)) if status.code == 409 => return Ok(Next::After(CONFLICT_PAUSE)),
                 Err(Error::Api(status)) if status.code == 404 => return Ok(Next::Wait),
                 Err(error) => return Err(error),

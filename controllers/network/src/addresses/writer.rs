@@ -2,7 +2,7 @@
 
 use super::{BATCH_DELAY, FAILED};
 use crate::Context;
-use api_client::errors::is_too_large;
+use api_client::errors::{is_denied_by_webhook, is_too_large};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
@@ -81,8 +81,9 @@ where
         let (object, points) = &*write;
         match self.patch(object, points).await {
             // After 404 and 409, the change of the object causes another reconciliation.
-            Err(error) if !matches!(code(&error), Some(404 | 409)) => return self.retry(key, object, error),
-            _ => {}
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) && !is_denied_by_webhook(&status) => {}
+            Err(error) => return self.retry(key, object, error),
+            Ok(_) => {}
         }
         let mut pending = self.pending.lock();
         if pending.get(&key).is_some_and(|newest| !Arc::ptr_eq(newest, &write)) {
