@@ -28,6 +28,7 @@ use crate::hardware::Hardware;
 use crate::locks::Locks;
 use crate::tasks::blocking;
 use crate::volumes::tokens::Tokens;
+use daemon::Finisher;
 use driver::Driver;
 use futures::future::join_all;
 use kube::Client;
@@ -51,6 +52,8 @@ pub(crate) struct Csi {
     drivers: watch::Sender<BTreeMap<String, Arc<Driver>>>,
     /// By unique name. CSI allows only one operation at a time for a volume.
     locks: Locks,
+    /// Completes the calls of deleted pods.
+    finisher: Finisher,
     /// The node's `status.volumesInUse`, which keeps the controller from detaching these volumes. An entry changes only
     /// under the lock of its volume.
     in_use: watch::Sender<BTreeSet<String>>,
@@ -82,6 +85,7 @@ impl Csi {
             node_name,
             drivers: watch::Sender::default(),
             locks: Locks::default(),
+            finisher: Finisher::default(),
             in_use,
             to_unstage,
             tokens: parking_lot::Mutex::default(),

@@ -7,6 +7,7 @@ use super::volume::{CONTEXT, Volume};
 use super::{Csi, shown};
 use crate::api_request::{API_MAX, request};
 use crate::pods::observed::uid;
+use crate::rpc::Failure;
 use crate::tasks::blocking;
 use crate::volumes::ownership::Ownership;
 use crate::volumes::{claims, in_volumes, mounts};
@@ -14,12 +15,21 @@ use k8s_openapi::api::core::v1::{Node, Pod, Secret, SecretReference, ServiceAcco
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::Api;
 use serde_json::json;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
+use tokio::sync::OwnedMutexGuard;
 
 /// Checks of an attachment before the pod gets an event and its worker tries again.
 const ATTACHMENT_CHECKS: u32 = 10;
 const ATTACHMENT_PAUSE: Duration = Duration::from_millis(500);
+
+/// The lock of a volume, and its driver.
+struct Locked {
+    driver: Arc<Driver>,
+    _lock: OwnedMutexGuard<()>,
+}
 
 impl Csi {
     /// Provides the volume `name` of a pod. Later calls, with `is_published`, expand it and republish it if the driver
@@ -43,7 +53,7 @@ impl Csi {
             handle: volume.source.volume_handle.clone(),
             is_attached: volume.claim.is_some() && rules.attach_required != Some(false),
         };
-        let _lock = self.lock(&record).await;
+        let locked = Arc::new(Locked { driver: Arc::clone(&driver), _lock: self.lock(&record).await });
         // Only the volume in the record is released, so another one would stay attached forever.
         if record.has_conflict(&self.root).map_err(shown)? {
             return Err(claims::REPLACED.to_owned());
@@ -65,17 +75,20 @@ impl Csi {
             self.write_record(&record).await?;
             publish.publish_context = self.until_attached(&record).await?;
             if is_staged && !is_published {
-                self.stage(&driver, &record, volume, publish.clone()).await?;
+                self.stage(&locked, &record, volume, publish.clone()).await?;
             }
-            self.publish(&driver, &record, publish.clone()).await?;
+            self.publish(&locked, &record, publish.clone()).await?;
             self.check_target(&record)?;
         }
+        // The change of ownership can take minutes, and the other pods of the volume need the lock. The record keeps it staged.
+        drop(locked);
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
             let (id, target) = (record.unique_name(), self.root.join(record.target()));
             in_volumes(pod, true, move |abandoned| ownership.apply(&id, &target, &abandoned))
                 .await
                 .map_err(|error| format!("failed to apply fsGroup: {error}"))?;
         }
+        let _lock = self.lock(&record).await;
         self.expand(&driver, volume, publish).await
     }
 
@@ -97,31 +110,49 @@ impl Csi {
         Ok(())
     }
 
-    async fn stage(&self, driver: &Driver, record: &Record, volume: &Volume, publish: Publish) -> Result<(), String> {
+    async fn stage(
+        &self,
+        locked: &Arc<Locked>,
+        record: &Record,
+        volume: &Volume,
+        publish: Publish,
+    ) -> Result<(), String> {
         let Publish { volume_id, publish_context, staging_target_path, volume_capability, .. } = publish;
         let secrets = self.secrets(volume.source.node_stage_secret_ref.as_ref()).await?;
         let volume_context = volume.source.volume_attributes.clone().unwrap_or_default();
         let stage =
             Stage { volume_id, publish_context, staging_target_path, volume_capability, secrets, volume_context };
         let (folder, is_first) = (self.root.join(record.staging()), !record.may_be_staged(&self.root));
-        blocking(move || std::fs::create_dir_all(folder)).await.map_err(shown)?;
-        let Err(failure) = driver.run("NodeStageVolume", stage).await else { return Ok(()) };
+        blocking(move || create_mount_point(&folder)).await.map_err(shown)?;
+        let Err(failure) = self.run_to_end(locked, "NodeStageVolume", stage).await else { return Ok(()) };
         if is_first && failure.final_code.is_some() {
             record.remove_staging(&self.root);
         }
         Err(failure.message)
     }
 
-    async fn publish(&self, driver: &Driver, record: &Record, publish: Publish) -> Result<(), String> {
+    async fn publish(&self, locked: &Arc<Locked>, record: &Record, publish: Publish) -> Result<(), String> {
         let is_first = record.is_unpublished(&self.root);
         record.set_unpublished(&self.root, false).map_err(shown)?;
-        let Err(failure) = driver.run("NodePublishVolume", publish).await else { return Ok(()) };
+        let Err(failure) = self.run_to_end(locked, "NodePublishVolume", publish).await else { return Ok(()) };
         // A driver can fail after it has mounted the volume.
         let target = self.root.join(record.target());
         if is_first && failure.final_code.is_some() && !mounts::is_mounted_async(&target).await.map_err(shown)? {
             record.set_unpublished(&self.root, true).map_err(shown)?;
         }
         Err(failure.message)
+    }
+
+    /// Makes a call that keeps the lock until it ends, even if its pod is deleted. Most drivers do not stop a cancelled call, so
+    /// the volume could otherwise be released and detached while it is formatted or mounted.
+    async fn run_to_end(
+        &self,
+        locked: &Arc<Locked>,
+        method: &'static str,
+        request: impl prost::Message + 'static,
+    ) -> Result<(), Failure> {
+        let locked = Arc::clone(locked);
+        self.finisher.run(async move { locked.driver.run(method, request).await }).await
     }
 
     /// Fails if the driver has published a volume only in its own container. The pod would get an empty folder, which is deleted with it.
@@ -203,4 +234,11 @@ impl Csi {
         field.insert(format!("{CONTEXT}serviceAccount.tokens"), all.to_string());
         Ok(())
     }
+}
+
+/// Unlike `create_dir_all`, does not access an existing folder. Its mount can hang, or be broken until the driver repairs it.
+fn create_mount_point(folder: &Path) -> io::Result<()> {
+    folder.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::create_dir(folder)
+        .or_else(|error| if error.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
 }

@@ -19,7 +19,8 @@ use tonic::Code;
 /// Method and message of each call.
 type Calls = Arc<Mutex<Vec<(String, Vec<u8>)>>>;
 
-/// The methods that fail. With `Code::Ok`, the response breaks off as in a crash of the driver.
+/// The methods that fail. With `Code::Ok`, the response breaks off as in a crash of the driver. With
+/// `Code::Cancelled`, there is no response.
 type Failures = Arc<Mutex<BTreeMap<&'static str, Code>>>;
 
 /// The driver's limit of volumes.
@@ -71,6 +72,7 @@ async fn serve(
             let broken = futures::stream::iter([Err::<Vec<u8>, _>("crash")]);
             return axum::response::Response::new(axum::body::Body::from_stream(broken));
         }
+        Some(Code::Cancelled) => std::future::pending().await,
         Some(code) => return tonic::Status::new(code, "failure").into_http(),
         None => {}
     }
@@ -508,4 +510,68 @@ async fn the_volumes_of_a_pod_share_their_tokens() {
     assert_eq!(requests_after("b", "first").await, 2);
     node.release("a").await;
     assert_eq!(requests_after("a", "first").await, 3, "the tokens of a released pod are dropped");
+}
+
+impl Node {
+    /// Runs `work` until the driver has received a call of this method.
+    async fn until_call(&self, method: &str, work: impl Future) {
+        let called = async {
+            while !self.calls.lock().iter().any(|call| call.0 == method) {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            _ = work => panic!("the work has ended before {method}"),
+            called = tokio::time::timeout(WAIT_MAX, called) => called.unwrap(),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_volume_stays_locked_until_the_call_for_a_deleted_pod_has_ended() {
+    for method in ["NodeStageVolume", "NodePublishVolume"] {
+        let root = tempfile::tempdir().unwrap();
+        let node = Node::start(root.path(), json!({})).await;
+        node.failures.lock().insert(method, Code::Cancelled);
+        node.until_call(method, Box::pin(node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false))).await;
+        let lock = tokio::task::unconstrained(node.csi.locks.lock(IN_USE.to_owned()));
+        assert!(futures::FutureExt::now_or_never(lock).is_none(), "{method}");
+    }
+}
+
+#[tokio::test]
+async fn a_broken_staging_mount_is_left_to_the_driver() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::start(root.path(), json!({})).await;
+    node.csi.set_up(&pod("a"), "v", &persistent(Value::Null), false).await.unwrap();
+    // As with a FUSE mount without its process, the name exists but `stat` fails.
+    let staging = root.path().join(Record::of_pod(root.path(), "a").pop().unwrap().unwrap().staging());
+    fs::remove_dir(&staging).unwrap();
+    std::os::unix::fs::symlink("missing", staging).unwrap();
+    node.csi.set_up(&pod("b"), "v", &persistent(Value::Null), false).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_running_pod_does_not_wait_for_the_fs_group_of_another_one() {
+    let root = tempfile::tempdir().unwrap();
+    let (node, volume) = (Node::start(root.path(), json!({"fsGroupPolicy": "File"})).await, persistent(Value::Null));
+    node.csi.set_up(&pod("a"), "v", &volume, false).await.unwrap();
+    node.take_calls();
+    let spec = json!({"containers": [], "securityContext": {"fsGroup": 1}});
+    let new: Pod = from_value(json!({"metadata": {"namespace": "without-threads", "uid": "b"}, "spec": spec})).unwrap();
+    // The change of ownership cannot begin while these keep all threads of the namespace.
+    let (_keeps_threads, released) = tokio::sync::watch::channel(());
+    let mut hanging = futures::future::join_all((0..64).map(|_| {
+        let mut released = released.clone();
+        crate::volumes::in_volumes(&new, true, move |_| Ok(futures::executor::block_on(released.changed())))
+    }));
+    assert!(futures::poll!(&mut hanging).is_pending());
+
+    let mut starting = Box::pin(node.csi.set_up(&new, "v", &volume, false));
+    node.until_call("NodePublishVolume", &mut starting).await;
+    let running = pod("a");
+    tokio::select! {
+        outcome = starting => panic!("the change of ownership has ended: {outcome:?}"),
+        refreshed = tokio::time::timeout(WAIT_MAX, node.csi.set_up(&running, "v", &volume, true)) => refreshed.unwrap().unwrap(),
+    }
 }
