@@ -9,7 +9,7 @@ mod plan;
 use crate::container_setup::storage::make_folder;
 use crate::files::tree;
 use api_client::events::Level;
-use api_client::volumes::{FINALIZER, class_of_claim, node_of_volume};
+use api_client::volumes::{FINALIZER, claim_of, class_of_claim, node_of_volume, volume_name};
 use api_client::worker::{self, Next};
 use api_client::{Delta, Informer, Key, Queue, Recorder};
 use daemon::Supervisor;
@@ -24,12 +24,15 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 pub use class::create_class;
 pub use plan::NAME;
 
 /// Workers per queue. Claims and removals have separate queues, so that slow removals do not block new claims.
 const WORKERS: usize = 4;
+/// Time after which the removal of a folder lets the other removals go first.
+const REMOVAL_TURN: Duration = Duration::from_secs(10);
 /// Mode of the folder with all volumes. Only root may enter it: containers reach their volumes by mounts.
 const ROOT_MODE: u32 = 0o700;
 /// Mode of a volume. Every user of a container may write to it.
@@ -184,11 +187,18 @@ impl Provisioner {
         // The informer can be outdated, as after the restore of a backup. It queues the volume again when it has caught up.
         let agrees = |live: &PersistentVolume| live.metadata.uid == volume.metadata.uid && removal(live) == decision;
         let Some(live) = volumes.get_opt(name).await?.filter(agrees) else { return Ok(Next::Wait) };
-        if let Some(root) = root.as_deref().filter(|_| decision == Removal::Delete)
-            && let Err(error) = remove_folder(root, volume).await
-        {
-            self.recorder.event(volume, Level::Warning, "VolumeFailedDelete", error);
+        if self.is_claimed_again(&live) {
             return Ok(Next::Retry);
+        }
+        if let Some(root) = root.as_deref().filter(|_| decision == Removal::Delete) {
+            match remove_folder(root, volume).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(Next::After(Duration::ZERO)),
+                Err(error) => {
+                    self.recorder.event(volume, Level::Warning, "VolumeFailedDelete", error);
+                    return Ok(Next::Retry);
+                }
+            }
         }
         let preconditions = Preconditions { uid: live.metadata.uid, resource_version: live.metadata.resource_version };
         let parameters = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
@@ -202,6 +212,19 @@ impl Provisioner {
         }
         Ok(Next::Wait)
     }
+
+    /// True if an administrator has given a released volume to an existing claim, and its phase has not changed yet.
+    fn is_claimed_again(&self, volume: &PersistentVolume) -> bool {
+        let Some(reference) = claim_of(volume).filter(|_| volume.metadata.deletion_timestamp.is_none()) else {
+            return false;
+        };
+        let key = Key::new(reference.namespace.clone().unwrap_or_default(), reference.name.clone().unwrap_or_default());
+        self.claims.index().get(&key).is_some_and(|claim| {
+            let wanted = volume_name(&claim);
+            claim.metadata.uid == reference.uid
+                && (wanted.is_empty() || volume.metadata.name.as_deref() == Some(wanted))
+        })
+    }
 }
 
 /// True if the object does not exist.
@@ -214,8 +237,8 @@ fn is_gone<T>(outcome: Result<T, kube::Error>) -> Result<bool, kube::Error> {
 }
 
 /// Removes the folder of a volume with everything in it. The path follows from the name, because users who may write volume
-/// objects must not be able to remove other folders. The error is the message of the event.
-async fn remove_folder(root: &Path, volume: &PersistentVolume) -> Result<(), String> {
+/// objects must not be able to remove other folders. Returns false if [`REMOVAL_TURN`] was too short. The error is the message of the event.
+async fn remove_folder(root: &Path, volume: &PersistentVolume) -> Result<bool, String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let path = root.join(name);
     let own = volume.spec.as_ref().and_then(|spec| spec.local.as_ref()).map(|local| Path::new(&local.path));
@@ -223,8 +246,15 @@ async fn remove_folder(root: &Path, volume: &PersistentVolume) -> Result<(), Str
     if !is_plain || own != Some(path.as_path()) {
         return Err(format!("the path is not that of a volume from {NAME}"));
     }
-    let removed = tokio::task::spawn_blocking(move || tree::remove(&path)).await;
-    removed.map_err(io::Error::other).flatten().map_err(|error| format!("failed to remove the folder: {error}"))
+    let removed = tokio::task::spawn_blocking(move || {
+        let began = Instant::now();
+        tree::remove_until(&path, &|| began.elapsed() > REMOVAL_TURN)
+    });
+    match removed.await.map_err(io::Error::other).flatten() {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(false),
+        Err(error) => Err(format!("failed to remove the folder: {error}")),
+    }
 }
 
 #[cfg(test)]
@@ -235,7 +265,6 @@ mod tests {
     use axum::http::{Method, Request, Response};
     use kube::client::Body;
     use serde_json::{Value, json};
-    use std::time::Duration;
     use tokio_util::sync::CancellationToken;
     use tower::{ServiceExt, service_fn};
 
@@ -483,6 +512,27 @@ mod tests {
             volume["status"] = json!({"phase": "Released"});
             provisioner(root.path(), server.client()).remove(&serde_json::from_value(volume).unwrap()).await.unwrap();
             assert_eq!(root.path().join("pvc-u1").exists(), is_kept, "{phase}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_released_volume_that_was_given_to_an_existing_claim_keeps_its_data() {
+        let claim = |uid: &str| -> PersistentVolumeClaim {
+            let spec = json!({"resources": {"requests": {"storage": "1Gi"}}});
+            serde_json::from_value(json!({"metadata": {"name": "data", "namespace": "a", "uid": uid}, "spec": spec}))
+                .unwrap()
+        };
+        for (claim_uid, is_kept) in [("new", true), ("u1", false)] {
+            let root = tempfile::tempdir().unwrap();
+            let folder = root.path().join("pvc-u1");
+            fs::create_dir(&folder).unwrap();
+            let mut volume = plan::volume(&claim("u1"), "Delete", "n1", &folder).unwrap();
+            (volume["status"], volume["spec"]["claimRef"]["uid"]) = (json!({"phase": "Released"}), json!(claim_uid));
+            let server = Server::with([(VOLUME, volume)]);
+            let provisioner = provisioner(root.path(), server.client());
+            provisioner.claims.apply(claim("new"));
+            provisioner.remove(&serde_json::from_value(server.get(VOLUME).unwrap()).unwrap()).await.unwrap();
+            assert_eq!(folder.exists(), is_kept, "{claim_uid}");
         }
     }
 }

@@ -159,6 +159,12 @@ fn blocks_bytes(blocks: i64) -> u64 {
 /// # Errors
 /// Something is mounted there, a file cannot be removed, or new files keep appearing.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    remove_until(path, &|| false)
+}
+
+/// As [`remove`], but fails with `TimedOut` when `is_over` returns true. A running container can add folders as fast as they are
+/// removed. A further call continues the removal.
+pub(crate) fn remove_until(path: &Path, is_over: &dyn Fn() -> bool) -> io::Result<()> {
     // The kernel rejects the removal of a mount point, so no mounted folder is ever opened.
     if unlink(CWD, path)? || remove_empty(CWD, path)? {
         return Ok(());
@@ -167,10 +173,10 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let mut moved = Moved::default();
     for _ in 0..ATTEMPTS_MAX {
         for name in names(&top)? {
-            clear(&top, &name?, &mut moved)?;
+            clear(&top, &name?, &mut moved, is_over)?;
         }
         while let Some(name) = moved.next()? {
-            clear(&top, &name, &mut moved)?;
+            clear(&top, &name, &mut moved, is_over)?;
         }
         if remove_empty(CWD, path)? {
             return Ok(());
@@ -222,9 +228,10 @@ impl Moved {
 }
 
 /// Removes one entry of the top folder. Folders in it that are not empty are moved to the top folder first.
-fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved) -> io::Result<()> {
+fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved, is_over: &dyn Fn() -> bool) -> io::Result<()> {
+    let check_time = || if is_over() { Err(io::Error::from(io::ErrorKind::TimedOut)) } else { Ok(()) };
     if unlink(top, name)? || remove_empty(top, name)? {
-        return Ok(());
+        return check_time();
     }
     let folder = open(top, name)?;
     for inner in names(&folder)? {
@@ -232,6 +239,7 @@ fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved) -> io::Result<()> {
         if !unlink(&folder, &inner)? && !remove_empty(&folder, &inner)? {
             moved.add(&folder, &inner, top)?;
         }
+        check_time()?;
     }
     // Entries that have appeared in the meantime are removed by the next attempt.
     remove_empty(top, name).map(drop)
@@ -372,6 +380,17 @@ mod tests {
         assert!((3 << 20..(4 << 20) + folders).contains(&used), "{used}");
         remove(&folder).unwrap();
         assert!(!folder.exists());
+    }
+
+    #[test]
+    fn a_removal_stops_at_its_time_limit_and_continues_later() {
+        let folder = tempfile::tempdir().unwrap();
+        nest(folder.path(), 20);
+        // Each call makes progress, although it has no time.
+        let outcomes = (0..1_000).map(|_| remove_until(folder.path(), &|| true));
+        let errors: Vec<_> = outcomes.map_while(|outcome| Some(outcome.err()?.kind())).collect();
+        assert!(errors.len() >= 20 && errors.iter().all(|kind| *kind == io::ErrorKind::TimedOut), "{errors:?}");
+        assert!(!folder.path().exists());
     }
 
     #[test]
