@@ -50,7 +50,7 @@ pub(crate) struct Csi {
     node_name: String,
     /// By name.
     drivers: watch::Sender<BTreeMap<String, Arc<Driver>>>,
-    /// By unique name. CSI allows only one operation at a time for a volume.
+    /// By unique name. CSI allows only one operation at a time for a volume. Changes to an `fsGroup` have a second lock.
     locks: Locks,
     /// Completes the calls of deleted pods.
     finisher: Finisher,

@@ -2,6 +2,7 @@
 
 use super::driver::{Ability, Driver};
 use super::messages::{CapacityRange, Expand, Publish};
+use super::record::Record;
 use super::{Csi, Volume};
 use crate::api_request::request;
 use crate::pods::resources::{List, read};
@@ -21,11 +22,18 @@ const ERROR: &str = "NodeResizeError";
 const IN_PROGRESS: &str = "NodeResizeInProgress";
 
 impl Csi {
-    pub(super) async fn expand(&self, driver: &Driver, volume: &Volume, publish: Publish) -> Result<(), String> {
+    pub(super) async fn expand(
+        &self,
+        driver: &Driver,
+        record: &Record,
+        volume: &Volume,
+        publish: Publish,
+    ) -> Result<(), String> {
         let Some(claim) = volume.claim.as_ref().filter(|_| !publish.readonly) else { return Ok(()) };
         let Some(size) = storage(volume.spec.capacity.as_ref()).filter(|_| waits_for_node(claim)) else {
             return Ok(());
         };
+        let _lock = self.lock(record).await;
         if driver.can(Ability::Expand) {
             let expand = Expand {
                 volume_id: publish.volume_id,

@@ -84,12 +84,13 @@ impl Csi {
         drop(locked);
         if let Some(ownership) = ownership.filter(|_| !is_published && volume.takes_group(&driver, &rules)) {
             let (id, target) = (record.unique_name(), self.root.join(record.target()));
+            // Concurrent changes would repeat the work, or leave a mix of two groups.
+            let _lock = self.locks.lock(format!("fsGroup of {id}")).await;
             in_volumes(pod, true, move |abandoned| ownership.apply(&id, &target, &abandoned))
                 .await
                 .map_err(|error| format!("failed to apply fsGroup: {error}"))?;
         }
-        let _lock = self.lock(&record).await;
-        self.expand(&driver, volume, publish).await
+        self.expand(&driver, &record, volume, publish).await
     }
 
     async fn write_record(&self, record: &Record) -> Result<(), String> {
