@@ -187,7 +187,7 @@ impl Provisioner {
         // The informer can be outdated, as after the restore of a backup. It queues the volume again when it has caught up.
         let agrees = |live: &PersistentVolume| live.metadata.uid == volume.metadata.uid && removal(live) == decision;
         let Some(live) = volumes.get_opt(name).await?.filter(agrees) else { return Ok(Next::Wait) };
-        if self.is_claimed_again(&live) {
+        if !self.claims.is_synced() || self.is_claimed_again(&live) {
             return Ok(Next::Retry);
         }
         if let Some(root) = root.as_deref().filter(|_| decision == Removal::Delete) {
@@ -252,7 +252,7 @@ async fn remove_folder(root: &Path, volume: &PersistentVolume) -> Result<bool, S
     });
     match removed.await.map_err(io::Error::other).flatten() {
         Ok(()) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(false),
         Err(error) => Err(format!("failed to remove the folder: {error}")),
     }
 }
@@ -522,17 +522,22 @@ mod tests {
             serde_json::from_value(json!({"metadata": {"name": "data", "namespace": "a", "uid": uid}, "spec": spec}))
                 .unwrap()
         };
-        for (claim_uid, is_kept) in [("new", true), ("u1", false)] {
+        for (claim_uid, is_synced, is_kept) in [("new", true, true), ("u1", true, false), ("new", false, true)] {
             let root = tempfile::tempdir().unwrap();
             let folder = root.path().join("pvc-u1");
             fs::create_dir(&folder).unwrap();
             let mut volume = plan::volume(&claim("u1"), "Delete", "n1", &folder).unwrap();
             (volume["status"], volume["spec"]["claimRef"]["uid"]) = (json!({"phase": "Released"}), json!(claim_uid));
             let server = Server::with([(VOLUME, volume)]);
-            let provisioner = provisioner(root.path(), server.client());
+            let (mut provisioner, supervisor) = (provisioner(root.path(), server.client()), Supervisor::new());
             provisioner.claims.apply(claim("new"));
+            if !is_synced {
+                let failing = Server::default();
+                failing.fail_requests(Some(500));
+                provisioner.claims = Informer::start(Api::all(failing.client()), WatchParams::default(), &supervisor);
+            }
             provisioner.remove(&serde_json::from_value(server.get(VOLUME).unwrap()).unwrap()).await.unwrap();
-            assert_eq!(folder.exists(), is_kept, "{claim_uid}");
+            assert_eq!(folder.exists(), is_kept, "{claim_uid} {is_synced}");
         }
     }
 }

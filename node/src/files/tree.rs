@@ -162,8 +162,8 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     remove_until(path, &|| false)
 }
 
-/// As [`remove`], but fails with `TimedOut` when `is_over` returns true. A running container can add folders as fast as they are
-/// removed. A further call continues the removal.
+/// As [`remove`], but fails with `Interrupted` when `is_over` returns true, except during [`prune`].
+/// A running container can add folders as fast as they are removed. A further call continues the removal.
 pub(crate) fn remove_until(path: &Path, is_over: &dyn Fn() -> bool) -> io::Result<()> {
     // The kernel rejects the removal of a mount point, so no mounted folder is ever opened.
     if unlink(CWD, path)? || remove_empty(CWD, path)? {
@@ -229,7 +229,7 @@ impl Moved {
 
 /// Removes one entry of the top folder. Folders in it that are not empty are moved to the top folder first.
 fn clear(top: &OwnedFd, name: &CStr, moved: &mut Moved, is_over: &dyn Fn() -> bool) -> io::Result<()> {
-    let check_time = || if is_over() { Err(io::Error::from(io::ErrorKind::TimedOut)) } else { Ok(()) };
+    let check_time = || if is_over() { Err(io::Error::from(io::ErrorKind::Interrupted)) } else { Ok(()) };
     if unlink(top, name)? || remove_empty(top, name)? {
         return check_time();
     }
@@ -389,7 +389,7 @@ mod tests {
         // Each call makes progress, although it has no time.
         let outcomes = (0..1_000).map(|_| remove_until(folder.path(), &|| true));
         let errors: Vec<_> = outcomes.map_while(|outcome| Some(outcome.err()?.kind())).collect();
-        assert!(errors.len() >= 20 && errors.iter().all(|kind| *kind == io::ErrorKind::TimedOut), "{errors:?}");
+        assert!(errors.len() >= 20 && errors.iter().all(|kind| *kind == io::ErrorKind::Interrupted), "{errors:?}");
         assert!(!folder.path().exists());
     }
 
