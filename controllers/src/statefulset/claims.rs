@@ -16,8 +16,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Claims of one pod that may fail in one reconciliation; the others are tried in a later one. A set can have thousands of templates,
-/// and unlike kube-controller-manager this controller has no limit on its requests per second.
+/// Claims that may fail for one pod, or in one call of [`Claims::release`]; the others are tried in a later reconciliation. A set can have
+/// thousands of templates, and unlike kube-controller-manager this controller has no limit on its requests per second.
 const FAILURES_MAX: usize = 10;
 /// Longest delay before a claim is created again if its template has owners.
 const REPLACE_AFTER_MAX: Duration = Duration::from_secs(60);
@@ -178,7 +178,7 @@ impl Claims {
         let (mut has_changed, mut failures) = (false, Vec::new());
         for claim in claims {
             match self.remove_controller(set, PersistentVolumeClaim::clone(&claim)).await {
-                Ok(is_removed) => has_changed |= is_removed,
+                Ok(()) => has_changed = true,
                 Err(failure) => failures.push(failure),
             }
             if failures.len() >= FAILURES_MAX {
@@ -188,14 +188,16 @@ impl Claims {
         failures.pop().map_or(Ok(has_changed), Err)
     }
 
-    /// Returns false if a webhook has restored the reference.
-    async fn remove_controller(&self, set: &StatefulSet, mut claim: PersistentVolumeClaim) -> Result<bool, Failure> {
+    async fn remove_controller(&self, set: &StatefulSet, mut claim: PersistentVolumeClaim) -> Result<(), Failure> {
         claim.metadata.owner_references.get_or_insert_default().retain(|owner| owner.controller != Some(true));
         let own = name(&claim.metadata);
         match self.api(set).replace(own, &PostParams::default(), &claim).await {
             Ok(written) => {
                 self.writes.record(&Key::of(set), &written);
-                Ok(controller_of(&written.metadata).is_none())
+                match controller_of(&written.metadata) {
+                    Some(_) => Err(Failure(format!("admission has restored the owner of claim {own}"))),
+                    None => Ok(()),
+                }
             }
             Err(error) => {
                 let failure = Failure::of_owners(own, &error);

@@ -32,7 +32,7 @@ pub(super) fn owners(claim: &PersistentVolumeClaim, set: &StatefulSet, pod: &Pod
     (!is_right).then_some(others)
 }
 
-/// The uids of the set and those of its pods whose deletion must not delete claims.
+/// The uids that must not own claims: the set's, unless it has `whenDeleted: Delete`, and those of the pods whose claims are retained.
 pub(super) fn retaining_owners<'a>(set: &'a StatefulSet, pods: &'a [Arc<Pod>]) -> Vec<&'a str> {
     let pods = pods.iter().filter(|pod| !deletes_with_pod(set, pod)).map(|pod| uid(&pod.metadata));
     pods.chain((!deletes_when_deleted(set)).then(|| uid(&set.metadata))).collect()

@@ -413,7 +413,7 @@ async fn a_set_is_queued_when_a_foreign_pod_frees_one_of_its_names() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_claim_that_cannot_be_released_keeps_only_its_own_pod() {
+async fn a_claim_that_cannot_be_released_keeps_its_pod_but_does_not_cancel_the_plan() {
     let cluster = Cluster::running("Retain", "Delete").await;
     let owner = cluster.server.get(&format!("{PODS}/db-1")).unwrap()["metadata"]["uid"].take();
     let reference = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-1", "uid": owner, "controller": true});
