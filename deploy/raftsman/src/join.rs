@@ -88,12 +88,14 @@ impl FromStr for Token {
 /// The given flags that restrict or record requests. A join does not copy them or their files, and users could avoid them through a
 /// server without them.
 fn security_flags(settings: &Settings) -> Vec<String> {
+    let is_audited = settings.audit_policy_file.is_some() && settings.audit_log_path.is_some();
     let files = [
-        ("--authorization-config", &settings.authorization_config),
-        ("--admission-control-config-file", &settings.admission_control_config_file),
-        ("--audit-policy-file", &settings.audit_policy_file),
+        ("--authentication-config", settings.authentication_config.is_some()),
+        ("--authorization-config", settings.authorization_config.is_some()),
+        ("--admission-control-config-file", settings.admission_control_config_file.is_some()),
+        ("--audit-policy-file with --audit-log-path", is_audited),
     ];
-    let files = files.into_iter().filter(|(_, file)| file.is_some()).map(|(flag, _)| flag.to_owned());
+    let files = files.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_owned());
     let plugins = settings.enable_admission_plugins.iter().filter(|name| !Plugins::is_on_by_default(name));
     files.chain(plugins.map(|name| format!("--enable-admission-plugins={name}"))).collect()
 }

@@ -363,7 +363,8 @@ async fn a_server_with_its_state_in_etcd_does_not_join() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_cannot_join_without_the_security_settings_of_the_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    let files = "authorization-config = '/a'\nadmission-control-config-file = '/b'\naudit-policy-file = '/c'\naudit-log-path = '/d'";
+    let files = "authentication-config = '/e'\n\
+                 authorization-config = '/a'\nadmission-control-config-file = '/b'\naudit-policy-file = '/c'\naudit-log-path = '/d'";
     let all = format!("{files}\nenable-admission-plugins = ['NodeRestriction', 'AlwaysPullImages']");
     let (admission, member, _supervisor) = admission_with(&folder.path().join("a"), &all).await;
     let (url, token) = admission.invite(Duration::from_secs(60)).await.unwrap();
@@ -372,9 +373,9 @@ async fn a_server_cannot_join_without_the_security_settings_of_the_cluster() {
             .await
     };
 
-    let error = format!("{:#}", join("").await.map(drop).unwrap_err());
-    let missing = ": --authorization-config, --admission-control-config-file, --audit-policy-file, \
-                   --enable-admission-plugins=AlwaysPullImages.";
+    let error = format!("{:#}", join("audit-policy-file = '/c'").await.map(drop).unwrap_err());
+    let missing = ": --authentication-config, --authorization-config, --admission-control-config-file, \
+                   --audit-policy-file with --audit-log-path, --enable-admission-plugins=AlwaysPullImages.";
     assert!(error.contains(missing), "{error}");
     assert_eq!(member.members().peer_urls().len(), 1);
     join(&format!("{files}\nenable-admission-plugins = ['AlwaysPullImages']")).await.unwrap();
