@@ -23,8 +23,7 @@ struct State {
     objects: BTreeMap<String, Value>,
     version: u64,
     log: Vec<String>,
-    /// If set, every request fails with this status code.
-    /// Code and message.
+    /// If set, every request fails with this status code and message.
     failure: Option<(u16, &'static str)>,
 }
 

@@ -50,8 +50,10 @@ pub(crate) async fn paced<F: Future>(work: F) -> F::Output {
     poll_fn(|cx| pacer.poll(cx, |cx| work.as_mut().poll(cx))).await
 }
 
-/// A body that is not polled, because its client does not read, keeps its turn. So the others check from time to time if they still
-/// need one. A task could release the turn, but then a client could collect the turns of all its bodies and use them at once.
+/// Waits until the user gets a turn or is within the budget again.
+///
+/// A body whose client does not read is not polled, so it keeps its turn. The waiting bodies therefore check the budget again after
+/// [`RECOVERY_MAX`]. Waiting in a spawned task would release that turn, but a client could then collect one turn per body and use all at once.
 async fn wait_for_turn(cpu_use: Arc<CpuUse>, user: Arc<UserInfo>) {
     while cpu_use.is_exceeded(&user) {
         if let Ok(_turn) = cpu_use.response_turns.take(&user, RECOVERY_MAX).await {

@@ -20,6 +20,7 @@ use std::time::Duration;
 const WORKERS: usize = 1;
 /// Time after which a volume is checked again if its claim does not name it yet. When such a claim is deleted, its event does not
 /// lead to the volume (kube-controller-manager: `--pvclaimbinder-sync-period`).
+/// Also the longest backoff after a failed sync.
 const BINDING_CHECK: Duration = Duration::from_secs(15);
 const NAME: &str = "persistent-volume-binder";
 /// Source of the events.

@@ -89,7 +89,7 @@ impl Plugin for DynamicResources {
         self.rank(state, node).map(drop)
     }
 
-    /// Releases the devices of an unused claim that keeps the pod from other nodes.
+    /// Deallocates a claim that keeps the pod from other nodes. If the claim has other consumers, removes only this pod's reservation.
     fn post_filter(&self, cycle: &Cycle, rejected: &mut Unschedulable) -> (String, Remedy) {
         let Some(state) = &cycle.state.devices else { return (String::new(), Remedy::None) };
         let is_pinned = rejected.reasons.contains_key(UNAVAILABLE);
