@@ -13,6 +13,7 @@ use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
 use std::collections::HashSet;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -175,6 +176,9 @@ impl Claims {
         claims.retain(|claim| {
             identity::template_name(set, name(&claim.metadata)).is_some_and(|template| templates.contains(template))
         });
+        // In random order, so that claims that always fail do not keep the others from being tried.
+        let order = RandomState::new();
+        claims.sort_by_cached_key(|claim| order.hash_one(name(&claim.metadata)));
         let (mut has_changed, mut failures) = (false, Vec::new());
         for claim in claims {
             match self.remove_controller(set, PersistentVolumeClaim::clone(&claim)).await {
@@ -191,22 +195,25 @@ impl Claims {
     async fn remove_controller(&self, set: &StatefulSet, mut claim: PersistentVolumeClaim) -> Result<(), Failure> {
         claim.metadata.owner_references.get_or_insert_default().retain(|owner| owner.controller != Some(true));
         let own = name(&claim.metadata);
-        match self.api(set).replace(own, &PostParams::default(), &claim).await {
+        let failure = match self.api(set).replace(own, &PostParams::default(), &claim).await {
             Ok(written) => {
                 self.writes.record(&Key::of(set), &written);
-                match controller_of(&written.metadata) {
-                    Some(_) => Err(Failure(format!("admission has restored the owner of claim {own}"))),
-                    None => Ok(()),
+                if controller_of(&written.metadata).is_none() {
+                    return Ok(());
                 }
+                Failure(format!("admission has restored the owner of claim {own}"))
             }
             Err(error) => {
                 let failure = Failure::of_owners(own, &error);
-                if ignore_gone_or_changed::<()>(Err(error)).is_err() {
-                    self.recorder.event(set, Level::Warning, "FailedUpdate", failure.to_string());
+                // An outdated claim in the informer needs no event.
+                if ignore_gone_or_changed::<()>(Err(error)).is_ok() {
+                    return Err(failure);
                 }
-                Err(failure)
+                failure
             }
-        }
+        };
+        self.recorder.event(set, Level::Warning, "FailedUpdate", failure.to_string());
+        Err(failure)
     }
 
     async fn change_owners(

@@ -156,3 +156,34 @@ async fn a_claim_that_has_replaced_the_known_one_gets_no_owner() {
     assert!(claims.set_owners(&set, &pod("3 new")).await.is_err());
     assert_eq!(server.get(CLAIM).unwrap()["metadata"]["ownerReferences"], Value::Null);
 }
+
+#[tokio::test(start_paused = true)]
+async fn claims_whose_owner_is_restored_are_reported_and_do_not_block_the_release_of_others() {
+    const CLAIMS: &str = "/api/v1/namespaces/a/persistentvolumeclaims";
+    let server = Server::default();
+    let client = server.client();
+    // The writes of the claims `a-db-*` have no effect.
+    let service = tower::service_fn(move |mut request: http::Request<kube::client::Body>| {
+        if request.uri().path().contains("/a-db-") {
+            *request.method_mut() = http::Method::GET;
+        }
+        let client = client.clone();
+        async move { client.send(request).await }
+    });
+    let (context, events) = testing::context_with_events(&kube::Client::new(service, "a"));
+    for name in (0..12).map(|ordinal| format!("a-db-{ordinal}")).chain(["b-db-0".to_owned()]) {
+        let path = format!("{CLAIMS}/{name}");
+        let metadata = json!({"name": name, "namespace": "a", "ownerReferences": [owner("StatefulSet", "db", "u")]});
+        server.put(&path, json!({"metadata": metadata}));
+        context.informers.claims.apply(testing::typed(server.get(&path).unwrap()));
+    }
+    let set = set(json!({"volumeClaimTemplates": [{"metadata": {"name": "a"}}, {"metadata": {"name": "b"}}]}));
+    let claims = Claims::new(context.client.clone(), &context.informers.claims, context.recorder.clone());
+    for _ in 0..30 {
+        claims.release(&set, &["u"]).await.unwrap_err();
+    }
+    let is_released = server.get(&format!("{CLAIMS}/b-db-0")).unwrap()["metadata"]["ownerReferences"] == json!([]);
+    let is_reported =
+        testing::posted_events(&events).await.iter().any(|event| event.contains("has restored the owner"));
+    assert_eq!((is_released, is_reported), (true, true));
+}
