@@ -50,7 +50,8 @@ pub(crate) struct Csi {
     node_name: String,
     /// By name.
     drivers: watch::Sender<BTreeMap<String, Arc<Driver>>>,
-    /// By unique name. CSI allows only one operation at a time for a volume. Changes to an `fsGroup` have a second lock.
+    /// By unique name. CSI allows only one operation at a time for a volume. Applying an `fsGroup` takes a second lock,
+    /// named `fsGroup of NAME`.
     locks: Locks,
     /// Completes the calls of deleted pods.
     finisher: Finisher,

@@ -187,6 +187,7 @@ impl Provisioner {
         // The informer can be outdated, as after the restore of a backup. It queues the volume again when it has caught up.
         let agrees = |live: &PersistentVolume| live.metadata.uid == volume.metadata.uid && removal(live) == decision;
         let Some(live) = volumes.get_opt(name).await?.filter(agrees) else { return Ok(Next::Wait) };
+        // An incomplete list of claims could lack the one that now has this volume.
         if !self.claims.is_current() || self.is_claimed_again(&live) {
             return Ok(Next::Retry);
         }
