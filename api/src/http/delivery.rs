@@ -3,7 +3,7 @@
 //! The end of the body is too early for that: HTTP/2 buffers the frames for which the client's flow-control window is too
 //! small.
 
-use crate::http::shared_frames::{DIVIDED_BYTES_MIN, Share};
+use crate::http::shared_frames::Share;
 use crate::http::usage::{Running, Usage};
 use ::http::HeaderMap;
 use bytes::Bytes;
@@ -12,10 +12,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Minimum size of a watch event that is counted until it is written, if several watches share its bytes. This costs one
-/// allocation per event and watch, so smaller ones count only until the connection asks for the next event. This does not apply
-/// while the socket is full, because h2 would then queue hundreds of them for each watch.
-const FOLLOWED_BYTES_MIN: usize = DIVIDED_BYTES_MIN;
 /// The body of a long-running response is not polled while this many [`Followed`] frames are unsent.
 const UNSENT_FRAMES_MAX: usize = 32;
 /// Bodies and frames from this size on also need [`Usage::reserve_or_close`], unless watches share them.
@@ -25,7 +21,7 @@ const RESERVED_BYTES_MIN: usize = 8 * 1024;
 #[derive(Debug)]
 pub(crate) struct Delivery {
     response: Arc<Response>,
-    /// Length of the latest frame, until the connection asks for the next one. For a watch, 0 if the frame is [`Followed`].
+    /// Length of the latest frame, until the connection asks for the next one.
     latest_bytes: usize,
 }
 
@@ -65,10 +61,8 @@ impl Delivery {
     /// Called when the connection asks for the next frame, which means that it has sent the latest one or is about to.
     pub(crate) fn proceed(&mut self) {
         let bytes = std::mem::take(&mut self.latest_bytes);
-        match self.response.unread {
-            _ if bytes == 0 => {}
-            Some(id) => self.response.usage().taken_in_part(id, bytes),
-            None => self.response.usage().release(bytes),
+        if let Some(id) = self.response.unread.filter(|_| bytes > 0) {
+            self.response.usage().taken_in_part(id, bytes);
         }
     }
 
@@ -86,26 +80,10 @@ impl Delivery {
             Some(share) => self.response.usage().keep(Arc::<Share>::downgrade(share)),
             None => self.response.usage().hold(bytes.len()),
         }
-        // Empty frames are followed, because flow control does not limit their number.
-        let is_small = (1..FOLLOWED_BYTES_MIN).contains(&bytes.len());
-        if is_shared && is_small && self.response.usage().blocked().is_none() {
-            self.latest_bytes = bytes.len();
-            return bytes;
-        }
-        if !is_long_running {
-            self.latest_bytes = bytes.len();
-        }
+        self.latest_bytes = bytes.len();
         self.response.unsent_frames.hold();
         let reserved = if is_shared { None } else { reserve(self.response.usage(), bytes.len()) };
         Bytes::from_owner(Followed { bytes, share, _reserved: reserved, response: Arc::clone(&self.response) })
-    }
-}
-
-impl Drop for Delivery {
-    fn drop(&mut self) {
-        if self.response.unread.is_none() {
-            self.response.usage().release(self.latest_bytes);
-        }
     }
 }
 
@@ -177,25 +155,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_shared_events_of_a_watch_count_until_the_next_one_and_others_until_they_are_sent() {
-        let usage = Arc::new(Usage::default());
+    async fn small_shared_events_count_until_they_are_sent_even_after_their_watch() {
+        let (usage, event) = (Arc::new(Usage::default()), Bytes::from(vec![0; 15_000]));
         let mut delivery = Delivery::new(usage.begin(), true, 0);
-        let own = delivery.count(Bytes::from(vec![0; 100]));
+        // With a window of one byte, h2 takes a frame and hyper asks for the next one, although the socket is not full.
+        let queued = delivery.count(event.clone());
         delivery.proceed();
-        let event = Bytes::from(vec![0; 10]);
-        let shared = delivery.count(event.clone());
-        assert_eq!((usage.held_bytes(), usage.unread()), (110, None));
-        delivery.proceed();
-        let large = Bytes::from(vec![0; FOLLOWED_BYTES_MIN]);
-        let shared_and_large = delivery.count(large.clone());
-        delivery.proceed();
-        assert_eq!(usage.memory_bytes(), 100 + FOLLOWED_BYTES_MIN);
-        drop((own, shared_and_large));
-        let latest = delivery.count(event.clone());
-        assert_eq!(usage.held_bytes(), 10);
         drop(delivery);
+        assert_eq!((usage.held_bytes(), usage.running(), usage.unread()), (event.len(), 1, None));
+        drop(queued);
         assert_eq!((usage.held_bytes(), usage.running()), (0, 0));
-        drop((shared, latest));
     }
 
     #[tokio::test]
@@ -223,11 +192,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shared_events_are_counted_and_limited_while_the_socket_is_full() {
+    async fn shared_events_are_counted_and_limited_while_they_are_unsent() {
         let (usage, event) = (Arc::new(Usage::default()), Bytes::from(vec![0; 200]));
         let cx = Context::from_waker(std::task::Waker::noop());
         let mut delivery = Delivery::new(usage.begin(), true, 0);
-        usage.set_blocked(true);
         let mut unsent = Vec::new();
         for _ in 0..UNSENT_FRAMES_MAX {
             unsent.push(delivery.count(event.clone()));

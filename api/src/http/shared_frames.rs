@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// Shorter frames count in full.
-pub(super) const DIVIDED_BYTES_MIN: usize = 16 * 1024;
+const DIVIDED_BYTES_MIN: usize = 16 * 1024;
 
 /// Address and length of a frame.
 type Buffer = (usize, usize);
