@@ -193,6 +193,8 @@ impl http_body::Body for Body {
         }
         if this.permit.as_mut().is_some_and(|permit| permit.is_revoked(cx)) {
             this.kind = Kind::Empty;
+            // After a normal end, the client would take a log or the initial events of a watch for complete.
+            return Poll::Ready(Some(Err("an administrator has blocked the request".into())));
         }
         let frame = match &mut this.kind {
             Kind::Empty => None,

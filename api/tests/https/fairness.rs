@@ -283,8 +283,7 @@ async fn an_administrator_can_block_a_user_and_end_the_block() {
     assert_eq!(client.get("/api").await.code, 200);
     assert_eq!(admin.get(&path).await.code, 200);
     assert_eq!(admin.post(CONFIG_MAPS, config_map("b")).await.code, 201);
-    let events = watch.into_body().collect().await.expect("the watch ends").to_bytes();
-    assert!(!String::from_utf8_lossy(&events).contains("\"name\":\"b\""));
+    assert!(!events_until_error(watch.into_body()).await.contains("\"name\":\"b\""));
 
     let path_of_blocks = format!("{blocks}/blocked-requests");
     assert_eq!(admin.ask(Method::DELETE, &path_of_blocks, &[], Vec::new()).await.code, 200);
@@ -341,6 +340,13 @@ async fn impersonation_does_not_evade_a_block() {
     assert_eq!(admin.ask(Method::GET, CONFIG_MAPS, &as_bob, Vec::new()).await.code, 200);
     assert_eq!(admin.ask(Method::GET, "/api", &as_jane, Vec::new()).await.code, 403);
     assert_eq!(admin.post(CONFIG_MAPS, config_map("b")).await.code, 201);
-    let events = watch.into_body().collect().await.expect("the watch ends").to_bytes();
-    assert!(!String::from_utf8_lossy(&events).contains("\"name\":\"b\""));
+    assert!(!events_until_error(watch.into_body()).await.contains("\"name\":\"b\""));
+}
+
+async fn events_until_error(mut watch: hyper::body::Incoming) -> String {
+    let mut events = Vec::new();
+    while let Ok(frame) = watch.frame().await.expect("a blocked watch ends with an error") {
+        events.extend(frame.into_data().unwrap_or_default());
+    }
+    String::from_utf8_lossy(&events).into_owned()
 }

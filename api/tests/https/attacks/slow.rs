@@ -227,7 +227,7 @@ async fn a_block_ends_an_idle_watch_and_the_connection_of_an_unread_one() {
     let rule = json!({"metadata": {"name": "blocked-requests"}, "data": {"jane": "user=jane"}});
     assert_eq!(server.admin().await.post("/api/v1/namespaces/kube-system/configmaps", rule).await.code, 201);
     let ends = tokio::time::timeout(Duration::from_secs(120), join_all([idle.collect(), unread.collect()]));
-    assert!(ends.await.expect("both watches end")[0].is_ok());
+    assert!(ends.await.expect("both watches end")[0].is_err(), "a normal end would mean that nothing is missing");
     assert_eq!(reading.send_request(request(Method::GET, "/version", whole(""))).await.unwrap().status(), 200);
     assert!(stalled.send_request(request(Method::GET, "/version", whole(""))).await.is_err());
 }
