@@ -7,7 +7,7 @@ use api_machinery::meta;
 use api_machinery::pod_security::{LABEL_PREFIX, Level, Policy, Standard, evaluate};
 use api_machinery::status::Status;
 use api_machinery::value::{get, items_at, str_or_empty};
-use api_storage::{ListOptions, ListRevision, ReadRevision, Stored};
+use api_storage::{ListOptions, ListRevision, Stored};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -109,7 +109,7 @@ async fn policy_of(registry: &Registry, name: &str, metrics: &WriteMetrics<'_>) 
     let namespace = match store.cached_object(None, name) {
         Some(cached) => cached,
         None => {
-            let read = store.get(None, name, ReadRevision::Any).await;
+            let read = super::cluster_object(registry, "namespaces", name).await;
             read.map_err(|_| Status::internal_error(format_args!("failed to lookup namespace {}", quote(name))))?
         }
     };

@@ -63,7 +63,8 @@ impl Registry {
             // Hooks write claims into the object that depend on its name, so each attempt starts from a copy without
             // them. The hooks of custom kinds write none.
             let writes_claims = kind.strategy.hooks().is_some() && kind.custom().is_none();
-            let unclaimed = (attempts_left > 0 && writes_claims).then(|| object.clone());
+            let unclaimed =
+                (attempts_left > 0 && (writes_claims || kind.strategy.copies_name())).then(|| object.clone());
             if generated {
                 let name = (self.name_generator)(meta::generate_name(&object));
                 meta::set_name(&mut object, &name);
@@ -103,7 +104,18 @@ impl Registry {
             show_owners(object, owners.take().as_deref());
             // Webhooks recognize a new object by its missing creationTimestamp, and may not set such fields.
             metadata::clear_for_create(object);
+            let labels = kind.strategy.late_default_labels(object).cloned();
+            if let Some(labels) = &labels {
+                meta::metadata_mut(object).insert("labels".into(), labels.clone());
+            }
             request.mutate(object).await?;
+            if let Some(labels) = labels.filter(|labels| object["metadata"]["labels"] == *labels) {
+                meta::metadata_mut(object).retain(|field, _| field != "labels");
+                // The labels stay as they were shown if a mutation has changed their source.
+                if kind.strategy.late_default_labels(object) != Some(&labels) {
+                    meta::metadata_mut(object).insert("labels".into(), labels);
+                }
+            }
             set_scope(kind, cx.namespace, object)?;
             metadata::fill_for_create(object, cx.now);
         }

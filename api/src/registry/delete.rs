@@ -97,6 +97,9 @@ impl Registry {
                 }
                 written => written.map_err(fail)?,
             };
+            if let Some(updated) = &written {
+                kind.wait_for_admission_cache_at(updated.object.resource_version()).await;
+            }
             match written {
                 None => {}
                 Some(updated) if updated.outcome == Outcome::Deleted => {

@@ -165,10 +165,14 @@ impl Kind {
 
     /// Waits until this server's admission sees a written object, if admission depends on the kind.
     pub(super) async fn wait_for_admission_cache(&self, written: &Written) {
-        if let (true, Object::Stored(stored), Some(store)) =
-            (self.strategy.guides_admission(), &written.object, &self.store)
-        {
-            store.cached_up_to(stored.resource_version()).await;
+        if let Object::Stored(stored) = &written.object {
+            self.wait_for_admission_cache_at(stored.resource_version()).await;
+        }
+    }
+
+    pub(super) async fn wait_for_admission_cache_at(&self, revision: i64) {
+        if let (true, Some(store)) = (self.strategy.guides_admission(), &self.store) {
+            store.cached_up_to(revision).await;
         }
     }
 

@@ -316,6 +316,17 @@ pub trait Strategy: Send + Sync {
     /// (`metadata.generation`).
     fn prepare_for_create(&self, _cx: &Cx<'_>, _object: &mut Value) {}
 
+    /// The default labels of a new object, if [`Self::prepare_for_create`] must set them because it adds to them. Mutating admission
+    /// sees them earlier.
+    fn late_default_labels<'a>(&self, _object: &'a Value) -> Option<&'a Value> {
+        None
+    }
+
+    /// True if [`Self::prepare_for_create`] copies the name into other fields.
+    fn copies_name(&self) -> bool {
+        false
+    }
+
     /// Restores fields that an update may not change (status), and increments `metadata.generation` when the spec
     /// changes.
     fn prepare_for_update(&self, _cx: &Cx<'_>, _new: &mut Value, _old: &Value) {}

@@ -150,8 +150,9 @@ impl Registry {
             finish_claims(claims, outcome).await;
             match written {
                 Ok(Some(updated)) => {
+                    let revision = updated.object.resource_version();
                     let written = self.updated(kind, updated, released).await;
-                    kind.wait_for_admission_cache(&written).await;
+                    kind.wait_for_admission_cache_at(revision).await;
                     return Ok(Written {
                         warnings,
                         object: self.response_object(kind, cx, written.object).await?,

@@ -32,8 +32,6 @@ async fn objects_need_an_active_namespace() {
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
     server.post("/api/v1/namespaces/n/configmaps", &map("a")).await.expect(201);
     server.delete("/api/v1/namespaces/n").await.expect(200);
-    // A consistent list waits for the cache that admission reads.
-    server.get("/api/v1/namespaces").await.expect(200);
     let rejected = server.post("/api/v1/namespaces/n/configmaps", &map("b")).await.expect(403);
     assert_eq!(rejected["details"]["causes"][0]["reason"], "NamespaceTerminating");
     server.delete("/api/v1/namespaces/n/configmaps/a").await.expect(200);
@@ -272,4 +270,37 @@ async fn the_selector_of_a_runtime_class_must_be_allowed_in_the_namespace() {
         server.post("/apis/node.k8s.io/v1/runtimeclasses", &class).await.expect(201);
         server.post(PODS, &pod_with("runtimeClassName", json!(pool))).await.expect(code);
     }
+}
+
+#[tokio::test]
+async fn a_deleted_limit_range_does_not_apply_to_the_next_request() {
+    let (server, ranges) = (Server::start().await, "/api/v1/namespaces/default/limitranges");
+    let spec = json!({"limits": [{"type": "Pod", "min": {"cpu": "1"}}]});
+    server.post(ranges, &json!({"metadata": {"name": "r"}, "spec": spec})).await.expect(201);
+    server.post(PODS, &pod("p")).await.expect(403);
+    server.delete(&format!("{ranges}/r")).await.expect(200);
+    server.post(PODS, &pod("p")).await.expect(201);
+
+    server.post(ranges, &json!({"metadata": {"name": "r", "finalizers": ["a.io/b"]}, "spec": spec})).await.expect(201);
+    let mut held = server.delete(&format!("{ranges}/r")).await.expect(200);
+    held["metadata"]["finalizers"] = json!([]);
+    server.put(&format!("{ranges}/r"), &held).await.expect(200);
+    server.post(PODS, &pod("q")).await.expect(201);
+}
+
+#[tokio::test]
+async fn pod_security_finds_a_namespace_that_the_cache_lacks() {
+    use store_client::Store;
+    use store_types::etcdserverpb::{PutRequest, RangeRequest};
+    let [store, other_store] = [(); 2].map(|()| Arc::new(MemoryStore::new()));
+    let server = Server::on(Arc::clone(&store), |registry| registry).await;
+    let other = Server::on(Arc::clone(&other_store), |registry| registry).await;
+    server.get("/api/v1/namespaces?resourceVersion=0").await.expect(200);
+    other.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await.expect(201);
+    let read = other_store.range(RangeRequest { key: "/registry/namespaces/n".into(), ..Default::default() });
+    let written = read.await.unwrap().kvs.remove(0);
+    // The cache does not run between these two writes.
+    store.put(PutRequest { key: written.key, value: written.value, ..Default::default() }).await.unwrap();
+    let (registry, cx) = (server.handlers.registry(), bootstrap::own_write(&server.user, "n"));
+    registry.create(registry.kinds().stored("apps", "deployments").unwrap(), &cx, deployment("d")).await.unwrap();
 }

@@ -595,3 +595,17 @@ async fn the_example_rejects_mirror_pods_with_labels_or_affinity() {
     server.post(PODS, &repelling).await.expect(403);
     server.post(PODS, &mirror).await.expect(201);
 }
+
+#[tokio::test]
+async fn a_mutation_sees_the_labels_that_a_job_inherits_from_its_template() {
+    let (server, jobs) = (Server::start().await, "/apis/batch/v1/namespaces/default/jobs");
+    let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{spec: Object.spec{suspend: true}}"}});
+    let matched = json!({"resourceRules": rules("jobs"), "objectSelector": {"matchLabels": {"queue": "x"}}});
+    let spec = json!({"matchConstraints": matched, "reinvocationPolicy": "Never", "mutations": [mutation]});
+    server.policy("mutating", spec, json!({})).await;
+    let mut template = json!({"metadata": {"labels": {"queue": "x"}}, "spec": pod("p")["spec"]});
+    template["spec"]["restartPolicy"] = json!("Never");
+    let job = server.post(jobs, &json!({"metadata": {"name": "j"}, "spec": {"template": template}})).await.expect(201);
+    assert_eq!(job["spec"]["suspend"], true);
+    assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
+}

@@ -433,3 +433,16 @@ async fn an_update_of_a_deleted_lease_is_a_conflict_with_its_uid_and_creates_it_
     let created = server.put(path, &lease).await.expect(201);
     assert_ne!(created["metadata"]["resourceVersion"], lease["metadata"]["resourceVersion"]);
 }
+
+#[tokio::test]
+async fn a_job_whose_generated_name_is_taken_gets_the_labels_of_its_next_name() {
+    static NAMES: AtomicUsize = AtomicUsize::new(0);
+    let generate = |base: &str| format!("{base}{}", NAMES.fetch_add(1, Ordering::Relaxed) / 2);
+    let server = Server::with(|registry| registry.with_name_generator(generate)).await;
+    let mut job = json!({"metadata": {"generateName": "j-"}, "spec": {"template": {"spec": super::pod("p")["spec"]}}});
+    job["spec"]["template"]["spec"]["restartPolicy"] = json!("Never");
+    for name in ["j-0", "j-1"] {
+        let created = server.post("/apis/batch/v1/namespaces/default/jobs", &job).await.expect(201);
+        assert_eq!([&created["metadata"]["name"], &created["metadata"]["labels"]["job-name"]], [name; 2]);
+    }
+}

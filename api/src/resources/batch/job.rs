@@ -69,6 +69,14 @@ impl Strategy for Job {
         create_with_status(object);
     }
 
+    fn late_default_labels<'a>(&self, object: &'a Value) -> Option<&'a Value> {
+        inherited_labels(object)
+    }
+
+    fn copies_name(&self) -> bool {
+        true
+    }
+
     fn prepare_for_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         update_with_status(new, old);
     }
@@ -182,11 +190,15 @@ pub(super) fn default_job_spec(spec: &mut Value) {
     }
 }
 
-/// The labels of the template are the default of those of the Job.
+/// The labels of the template, if the Job has none.
+fn inherited_labels(object: &Value) -> Option<&Value> {
+    let labels = &object["spec"]["template"]["metadata"]["labels"];
+    (size(&object["metadata"], "labels") == 0 && !labels.is_null()).then_some(labels)
+}
+
 fn default_labels(object: &mut Value) {
-    let labels = object["spec"]["template"]["metadata"]["labels"].clone();
-    if let Some(metadata) = child(object, "metadata").filter(|metadata| size(metadata, "labels") == 0)
-        && !labels.is_null()
+    if let Some(labels) = inherited_labels(object).cloned()
+        && let Some(metadata) = child(object, "metadata")
     {
         set(metadata, "labels", labels);
     }
