@@ -247,8 +247,7 @@ impl Generation {
     /// and writes continue.
     pub(crate) fn defragment(&self) -> io::Result<()> {
         self.flush()?;
-        self.database()?.compact();
-        Ok(())
+        self.database()?.compact()
     }
 
     /// Bytes on disk.
@@ -350,6 +349,20 @@ mod tests {
         }
         let restored = replace(&backend, &copy);
         assert_eq!(restored.recover().unwrap().last.map(|id| id.index), Some(1));
+    }
+
+    #[test]
+    fn a_failed_defragmentation_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let generation = Backend::open(directory.path()).unwrap().generation();
+        for index in [1, 2] {
+            write(&generation, index);
+            generation.flush().unwrap();
+        }
+        // As on a full disk, the new table cannot be created.
+        (0..100).for_each(|number| drop(fs::create_dir(generation.path.join(format!("{number:06}.sst")))));
+        let error = generation.defragment().unwrap_err();
+        assert!(error.to_string().contains("failed to rewrite"), "{error}");
     }
 
     /// Creates a state whose only database is generation 2.

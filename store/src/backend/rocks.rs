@@ -149,10 +149,17 @@ impl Database {
     }
 
     /// Rewrites all files without deleted and overwritten rows.
-    pub(super) fn compact(&self) {
+    pub(super) fn compact(&self) -> io::Result<()> {
+        // The C interface of RocksDB does not return the status of a compaction.
+        let errors = || self.db.property_int_value("rocksdb.background-errors").map_err(failed);
+        let before = errors()?;
         for column in Column::ALL {
             self.db.compact_range_cf(handle(&self.db, column), None::<&[u8]>, None::<&[u8]>);
         }
+        if errors()? > before {
+            return Err(io::Error::other("failed to rewrite the database; the disk may be full or damaged"));
+        }
+        Ok(())
     }
 
     /// Bytes that were not flushed yet.

@@ -31,6 +31,9 @@ use crate::config::ConnectionLimits;
 
 /// Flow-control window of one connection: bytes that a client may send before the server has read them.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// Limit of h2 for the overhead of unread frames, at up to 256 bytes each. More than about 32,000 renewals of leases that wait for a
+/// leader end their connection with all its watches; with the default, 2,000 would. Each frame can keep a read buffer of h2.
+const FRAME_OVERHEAD_BYTES_MAX: usize = 8 << 20;
 /// The largest frame that a client may send; the default of HTTP/2.
 pub(super) const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 10;
 /// The largest frame that another member may send. Large frames save the sender system calls, and the receiver the
@@ -68,6 +71,7 @@ pub(super) async fn serve(
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES)
+        .data_frame_budget(FRAME_OVERHEAD_BYTES_MAX)
         .max_frame_size(frame_bytes_max)
         .max_header_list_size(HEADER_BYTES_MAX)
         .handshake(io.clone());

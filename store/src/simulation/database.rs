@@ -118,8 +118,9 @@ impl Database {
         fs::write(directory.join(FILE), self.inner.read().encode())
     }
 
-    pub(crate) fn compact(&self) {
+    pub(crate) fn compact(&self) -> io::Result<()> {
         // Only the size of the file would change.
+        Ok(())
     }
 
     pub(crate) fn unflushed_bytes(&self) -> u64 {

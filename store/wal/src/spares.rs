@@ -119,15 +119,11 @@ impl Spares {
         };
         let unfinished = self.dir.join(format!("new-{number:016x}{UNFINISHED_SUFFIX}"));
         let path = self.dir.join(format!("new-{number:016x}{SPARE_SUFFIX}"));
-        let file = match self.disk.create_zeroed(&unfinished, bytes) {
-            Ok(file) => file,
-            Err(error) => {
-                // Remove the partial file, to free space on a full disk. If this fails, the next start removes it.
-                let _ = self.disk.remove(&unfinished);
-                return Err(error);
-            }
-        };
-        self.disk.rename(&unfinished, &path)?;
+        let made = self.disk.create_zeroed(&unfinished, bytes);
+        let file = made.and_then(|file| self.disk.rename(&unfinished, &path).map(|()| file)).inspect_err(|_| {
+            // Remove the partial file, to free space on a full disk. If this fails, the next start removes it.
+            let _ = self.disk.remove(&unfinished);
+        })?;
         Ok(Spare { path, file, bytes, recycled: false })
     }
 
@@ -244,5 +240,18 @@ mod tests {
             assert!(taken.is_ok_and(|spare| !spare.recycled));
             assert!(prepared, "no further file was prepared");
         });
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_renamed_is_removed() {
+        let disk = MemoryDisk::new(1);
+        let spares = Spares::open(Arc::new(disk.clone()), Path::new("/wal"), &[], SEGMENT_BYTES, 1).unwrap();
+        let before = disk.operations();
+        spares.make(SEGMENT_BYTES).unwrap();
+        // The rename is the last operation.
+        let (operations, allocated) = (disk.operations() - before, disk.allocated());
+        disk.inject(disk.operations() + operations, crate::disk::Fault::Error);
+        assert!(spares.make(SEGMENT_BYTES).is_err());
+        assert_eq!(disk.allocated(), allocated);
     }
 }

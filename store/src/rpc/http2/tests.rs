@@ -198,3 +198,22 @@ async fn a_keepalive_timeout_of_zero_turns_pings_off() {
     let interval = ConnectionLimits::default().keepalive_interval;
     timeout(3 * interval, until_unresponsive(connection.ping_pong(), interval, Duration::ZERO)).await.unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_small_unread_messages_do_not_end_their_connection() {
+    const RENEWALS: usize = 10_000;
+    let mut connected = Connected::new(|exchange| {
+        Box::pin(async move {
+            // As while the renewals of leases wait for a new leader.
+            sleep(Duration::from_secs(1)).await;
+            echo(exchange).await;
+        })
+    })
+    .await;
+    let (response, mut body) = connected.request();
+    for number in 1..=RENEWALS {
+        body.send_data(vec![0; 15].into(), number == RENEWALS).unwrap();
+    }
+    // The client of this test has the same limit, so only the start of the echo is read.
+    assert!(response.await.is_ok());
+}
