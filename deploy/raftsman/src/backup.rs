@@ -13,7 +13,7 @@ use crate::version::Output;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
-use store::backup::{Archive, AttachedFile, Manifest};
+use store::backup::{Archive, AttachedFile, DamageError, Manifest, OpenError};
 pub(crate) use target::Target;
 
 /// The settings of a server's last start, in its data directory; part of a backup.
@@ -85,11 +85,15 @@ pub(crate) fn warn_if_incomplete(archive: &Archive) {
 }
 
 fn check_complete(archive: &Archive) -> Result<()> {
+    check_no_alarm(archive)?;
     archive.manifest().and_then(Manifest::defect).map_or(Ok(()), |defect| bail!(defect))
 }
 
 fn check_no_alarm(archive: &Archive) -> Result<()> {
-    if archive.manifest().is_some_and(|manifest| manifest.has_corrupt_alarm) { check_complete(archive) } else { Ok(()) }
+    if archive.has_corrupt_alarm() {
+        bail!(Manifest::CORRUPT);
+    }
+    Ok(())
 }
 
 fn check_keys(archive: &Archive) -> Result<()> {
@@ -130,7 +134,11 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     // Verify the file on disk, not the stream.
     let archive = Archive::open(target.part()).context("the backup that was written cannot be used")?;
     if let Err(error) = check_not_worse(&archive, file) {
-        let other = file.with_added_extension("incomplete");
+        let mut other = file.with_added_extension("incomplete");
+        // Opening a FIFO, which another user can create in a shared folder, would block.
+        if other.is_file() && check_not_worse(&archive, &other).is_err() {
+            other.add_extension("incomplete");
+        }
         target.commit_as(other.clone())?;
         bail!("kept the earlier backup {}, and saved the new one as {}: {error}", file.display(), other.display());
     }
@@ -147,14 +155,18 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
     directory.parent().filter(|parent| is_store && has_keys(parent)).map(Path::to_owned)
 }
 
-/// Fails if the new backup has a defect that the one in `file` does not have.
-fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
+/// Fails if the new backup has a defect that the one in `file` does not have, or if that one cannot be read now.
+pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
     for check in [check_no_alarm, check_complete, check_is_of_server, check_keys] {
-        if let Err(error) = check(new)
-            && Archive::open(file).is_ok_and(|old| check(&old).is_ok())
-        {
-            return Err(error);
+        let Err(error) = check(new) else { continue };
+        match Archive::open(file) {
+            Ok(old) if check(&old).is_ok() => return Err(error),
+            Err(OpenError::Damage(DamageError::Read(cause))) if cause.kind() == std::io::ErrorKind::NotFound => {}
+            Err(cause @ (OpenError::Damage(DamageError::Read(_)) | OpenError::Format(_) | OpenError::Version(_))) => {
+                bail!("{error}, and the earlier one may be better: {cause}");
+            }
+            Ok(_) | Err(OpenError::Damage(_) | OpenError::Content(_)) => {}
         }
     }
     Ok(())

@@ -107,6 +107,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 /// Prints the result and the next steps. `origin` is set if there are other members to restore.
 fn report(arguments: &Arguments, archive: &Archive, restored: &Restored, origin: Option<Origin>, is_server: bool) {
     warn_if_incomplete(archive);
+    if archive.has_authentication() {
+        eprintln!(
+            "warning: this etcd had authentication enabled, but the store has no users or roles: \
+             every client that can connect to it can read and write all keys"
+        );
+    }
     let dir = arguments.data_dir.display();
     println!("restored {} keys of revision {} to {dir}", restored.keys, archive.revision());
     println!("cluster {:x} continues at revision {}", restored.identity.cluster_id, restored.revision);
@@ -200,6 +206,26 @@ mod tests {
         let error = crate::backup::save(&other_disk, &backup).map(drop).unwrap_err();
         assert!(error.to_string().contains("has only a store"), "{error:#}");
         assert!(std::fs::read(&backup).unwrap() == complete);
+    }
+
+    #[test]
+    fn a_worse_backup_replaces_neither_an_unreadable_nor_a_better_incomplete_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let [server, store, backup, incomplete] =
+            ["server", "other-disk", "backup", "backup.incomplete"].map(|name| folder.path().join(name));
+        create_keys_and_store(&server);
+        crate::backup::save(&server, &backup).unwrap();
+        crate::backup::save(&server, &incomplete).unwrap();
+        let better = std::fs::read(&incomplete).unwrap();
+        std::fs::rename(server.join("store"), &store).unwrap();
+        let error = crate::backup::save(&store, &backup).map(drop).unwrap_err();
+        assert!(error.to_string().contains("has only a store"), "{error:#}");
+        // Even root cannot open a link to itself.
+        let (worse, unreadable) = (folder.path().join("worse"), folder.path().join("link"));
+        std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+        let worse = crate::backup::save(&store, &worse).unwrap();
+        let is_kept = crate::backup::check_not_worse(&worse, &unreadable).is_err();
+        assert_eq!((is_kept, std::fs::read(&incomplete).unwrap() == better), (true, true));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use store_mvcc::{LeaseRecord, Meta, Mvcc, Restore, Revision, Rows};
-use store_types::etcdserverpb::RangeRequest;
+use store_types::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use store_types::{KeyValue, version};
 
 use super::bolt::{Bucket, Reader};
@@ -20,6 +20,10 @@ use super::rows::{
 use super::seal::{self, DamageError};
 use crate::error::TooOld;
 
+/// Buckets that only etcd writes. The keys of the first are encoded `AlarmMember`s.
+const ALARM_BUCKET: &str = "alarm";
+const AUTH_BUCKET: &str = "auth";
+
 /// A backup, or a snapshot of etcd, whose hash is correct.
 pub struct Archive {
     reader: Reader,
@@ -30,6 +34,8 @@ pub struct Archive {
     meta: Meta,
     /// Lowest revision of a change that is kept, or the current revision if there is none.
     first: i64,
+    has_corrupt_alarm: bool,
+    has_authentication: bool,
 }
 
 /// The file cannot be used.
@@ -69,7 +75,12 @@ impl Archive {
         let first = first.unwrap_or(meta.revision);
         // An etcd that was restored from a backup keeps its manifest and files, and goes on writing.
         let manifest = manifest.filter(|manifest| manifest.revision == meta.revision);
-        Ok(Self { reader, changes, bytes, hash, manifest, meta, first })
+        let is_corrupt =
+            |key: &[u8], _: &[u8]| AlarmMember::decode(key).is_ok_and(|it| it.alarm() == AlarmType::Corrupt);
+        let has_corrupt_alarm =
+            manifest.as_ref().is_some_and(|it| it.has_corrupt_alarm) || has_entry(&reader, ALARM_BUCKET, is_corrupt)?;
+        let has_authentication = has_entry(&reader, AUTH_BUCKET, |key, value| key == b"authEnabled" && value == [1])?;
+        Ok(Self { reader, changes, bytes, hash, manifest, meta, first, has_corrupt_alarm, has_authentication })
     }
 
     /// Size of the file.
@@ -85,6 +96,16 @@ impl Archive {
     /// Its manifest; `None` for a snapshot of etcd.
     pub fn manifest(&self) -> Option<&Manifest> {
         self.manifest.as_ref()
+    }
+
+    /// True if it was made during a CORRUPT alarm, so that its data may be wrong.
+    pub fn has_corrupt_alarm(&self) -> bool {
+        self.has_corrupt_alarm
+    }
+
+    /// True for a snapshot of an etcd after `etcdctl auth enable`. Its users and roles are not restored.
+    pub fn has_authentication(&self) -> bool {
+        self.has_authentication
     }
 
     /// Revision of the state.
@@ -218,6 +239,16 @@ fn read_manifest(reader: &Reader) -> Result<Option<Manifest>, OpenError> {
     Ok(Some(manifest))
 }
 
+fn has_entry(reader: &Reader, bucket: &str, is_wanted: impl Fn(&[u8], &[u8]) -> bool) -> io::Result<bool> {
+    let Some(bucket) = reader.bucket(bucket)? else { return Ok(false) };
+    let mut is_found = false;
+    reader.each(&bucket, |key, value| {
+        is_found |= is_wanted(key, value);
+        Ok(())
+    })?;
+    Ok(is_found)
+}
+
 fn read_compaction(reader: &Reader) -> io::Result<i64> {
     let mut compacted = 0;
     let Some(bucket) = reader.bucket(META_BUCKET)? else { return Ok(0) };
@@ -241,8 +272,21 @@ mod tests {
 
     /// A file with one change at `revision`, and a manifest.
     fn open(revision: i64, manifest: &serde_json::Value) -> Result<Archive, OpenError> {
+        open_with(&[], revision, manifest)
+    }
+
+    /// `further` has a bucket, a key and a value in each entry.
+    fn open_with(
+        further: &[(&str, &[u8], &[u8])],
+        revision: i64,
+        manifest: &serde_json::Value,
+    ) -> Result<Archive, OpenError> {
         let write = |out: &mut dyn Write, layout| {
             let mut writer = Writer::new(out, layout).unwrap();
+            for (bucket, key, value) in further {
+                writer.bucket(bucket).unwrap();
+                writer.put(key, value).unwrap();
+            }
             writer.bucket(KEY_BUCKET).unwrap();
             writer.put(&revision_key(Revision::new(revision, 0)), b"").unwrap();
             writer.bucket(BUCKET).unwrap();
@@ -280,5 +324,16 @@ mod tests {
         let mut newer_state = manifest(FORMAT);
         newer_state["clusterVersion"] = json!(version::NEWEST + 1);
         assert!(matches!(open(5, &newer_state), Err(OpenError::Version(_))));
+    }
+
+    #[test]
+    fn a_corrupt_alarm_and_the_authentication_of_etcd_are_detected() {
+        for (alarm, is_enabled) in [(AlarmType::Corrupt, 0), (AlarmType::Nospace, 1)] {
+            let key = AlarmMember { member_id: 7, alarm: alarm as i32 }.encode_to_vec();
+            let further = [("alarm", &key[..], &[][..]), ("auth", b"authEnabled", &[is_enabled])];
+            let archive = open_with(&further, 6, &manifest(FORMAT)).unwrap();
+            assert_eq!(archive.has_corrupt_alarm(), alarm == AlarmType::Corrupt);
+            assert_eq!(archive.has_authentication(), is_enabled == 1);
+        }
     }
 }

@@ -38,10 +38,13 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// The defect of a backup with a CORRUPT alarm.
+    pub const CORRUPT: &str = "this backup was made during a CORRUPT alarm: its data may be wrong";
+
     /// The reason why the backup is not complete, as a message for the operator.
     pub fn defect(&self) -> Option<&'static str> {
         if self.has_corrupt_alarm {
-            return Some("this backup was made during a CORRUPT alarm: its data may be wrong");
+            return Some(Self::CORRUPT);
         }
         (!self.is_complete).then_some("no quorum confirmed this backup: the newest writes may be missing")
     }

@@ -86,7 +86,8 @@ fn remove_leftover(part: &Path) -> Result<()> {
     if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() {
         bail!("{} exists and is not yours: remove it, or choose another name for the backup", part.display());
     }
-    let leftover = File::open(part).with_context(|| format!("cannot read {}", part.display()))?;
+    // NFS grants an exclusive lock only on a file that is open for writing.
+    let leftover = File::options().write(true).open(part).with_context(|| format!("cannot open {}", part.display()))?;
     lock(&leftover, part)?;
     fs::remove_file(part).with_context(|| format!("cannot remove {}", part.display()))
 }

@@ -49,6 +49,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
     let encryption = encryption.context("--encryption-provider-config")?;
 
     let archive = Archive::open(&snapshot).with_context(|| snapshot.display().to_string())?;
+    crate::backup::warn_if_incomplete(&archive);
     ensure!(archive.manifest().is_none(), "{} is a backup of Raftsman: use `raftsman restore`", snapshot.display());
     let mut contents = archive.contents()?;
     contents.pairs.retain(|pair| !skip_key.iter().any(|key| pair.key == key.as_bytes()));

@@ -116,6 +116,11 @@ fn move_up(data_dir: &Path) -> Result<bool> {
     };
     crate::files::check_owner(&complete)?;
     let moved = entries.and_then(|entries| {
+        // After a crash the directory looks empty, so an operator may have put the old data back.
+        if let Some(taken) = entries.iter().map(|entry| data_dir.join(entry.file_name())).find(|path| path.exists()) {
+            let message = format!("{} already exists; keep either the old or the restored data", taken.display());
+            return Err(io::Error::other(message));
+        }
         for entry in entries {
             fs::rename(entry.path(), data_dir.join(entry.file_name()))?;
         }
@@ -242,6 +247,17 @@ mod tests {
         assert!(Staging::begin(folder.path()).is_err_and(|error| error.to_string().contains("complete now")));
         assert_eq!(names(folder.path()), ["moved", "store"]);
         assert!(!finish(folder.path()).unwrap());
+    }
+
+    #[test]
+    fn finishing_a_restore_replaces_no_file_that_was_put_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let (old, new) = (folder.path().join("identity.json"), folder.path().join(COMPLETE).join("identity.json"));
+        fs::create_dir(new.parent().unwrap()).unwrap();
+        fs::write(new, "new").unwrap();
+        fs::write(&old, "old").unwrap();
+        assert!(finish(folder.path()).is_err_and(|error| format!("{error:#}").contains("already exists")));
+        assert_eq!(fs::read_to_string(old).unwrap(), "old");
     }
 
     #[test]
