@@ -122,6 +122,23 @@ impl Authority {
             public_key(&info.subject_pki)?,
             explicit(3, sequence(&extensions)),
         ]);
+        self.sign(body)
+    }
+
+    /// Replaces the issuer of a certificate (DER) that this key has signed with the exact name of the authority. Returns PEM.
+    ///
+    /// # Errors
+    /// The certificate is malformed.
+    pub fn sign_again(&self, certificate: &[u8]) -> Result<String, IssueError> {
+        let malformed = || IssueError::Request("malformed certificate".to_owned());
+        let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| malformed())?;
+        let (fields, _) = der_read_element_header(certificate.tbs_certificate.as_ref()).map_err(|_| malformed())?;
+        let issuer = certificate.issuer().as_raw();
+        let start = fields.windows(issuer.len()).position(|bytes| bytes == issuer).ok_or_else(malformed)?;
+        self.sign(sequence(&[fields[..start].to_vec(), self.name.clone(), fields[start + issuer.len()..].to_vec()]))
+    }
+
+    fn sign(&self, body: Vec<u8>) -> Result<String, IssueError> {
         let signature = self.key.sign(&body)?;
         Ok(encode_certificate(&sequence(&[body, self.algorithm.clone(), der::bit_string(&signature, 0)])))
     }

@@ -55,6 +55,9 @@ enum Command {
         /// Stop trusting the old CAs, after all clients have got the new ones
         #[arg(long, conflicts_with = "lifetime")]
         remove_old: bool,
+        /// Rotate even if the present CA cannot sign its successor. All clients are locked out until they get the new CA
+        #[arg(long, conflicts_with = "remove_old")]
+        force: bool,
     },
 }
 
@@ -75,10 +78,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             println!("if keys have leaked, this is not enough: see \"Leaked keys of a server\" in deploy/MACHINES.md");
             Ok(())
         }
-        Command::RotateCa { lifetime: text, .. } => {
+        Command::RotateCa { lifetime: text, force, .. } => {
             let lifetime = text.as_deref().map(lifetime).transpose()?.unwrap_or(AUTHORITY_LIFETIME);
             println!("until --remove-old, a holder of the old keys who reaches the store can read the new ones");
-            if request(&data_dir, &Request::Authorities(Change::None))?.authorities.is_some() {
+            let earlier = request(&data_dir, &Request::Authorities(Change::None))?.authorities;
+            if earlier.is_none() && !force {
+                Pki::open(&data_dir.join("pki"))?.check_cross_signing()?;
+            }
+            if earlier.is_some_and(|progress| progress.phase < Phase::Remove) {
                 println!(
                     "continuing an earlier rotation, with its CAs and their lifetime. Certificates from after its start stay valid;"
                 );
@@ -91,9 +98,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             follow(&data_dir, begin, is_done)?;
             println!("all servers use certificates of the new CAs, and still trust the old ones.");
             println!("Give the new {} to its users, and restart", crate::kubeconfig::path(&data_dir).display());
-            println!(
-                "pods that read the CA only at their start. Kubelets need new files: see deploy/MACHINES.md. Then run:\n"
-            );
+            println!("pods that read the CA only at their start. Kubelets need new files: see deploy/MACHINES.md.");
+            println!("If the cluster has agents, keep all of them running for five minutes. Then run:\n");
             println!("  raftsman certificate rotate-ca --remove-old");
             Ok(())
         }

@@ -11,7 +11,7 @@
 
 use super::{AUTHORITIES, Facts, Pair, Pki, issue, read};
 use crate::files;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -67,6 +67,21 @@ impl Pki {
             successors.insert(authority.to_owned(), Successor { certificate, key, cross_signed });
         }
         Ok(Exchange { id, phase: Phase::Trust, successors })
+    }
+
+    /// Checks that clients with only the present authority of the API will accept the certificates of its successor.
+    ///
+    /// # Errors
+    /// Its path length is 0, or its key is missing.
+    pub(crate) fn check_cross_signing(&self) -> Result<()> {
+        let ca = Facts::of(&self.signer("ca")?.certificate)?;
+        // An expired authority has no clients left.
+        ensure!(
+            ca.may_sign_authorities || ca.remaining().is_zero(),
+            "the present CA has the path length 0, so it cannot sign its successor. Agents, kubelets and all other clients \
+             would reject the servers until they get the new ca.crt. Use --force to rotate anyway; see deploy/MACHINES.md"
+        );
+        Ok(())
     }
 
     /// Brings the authorities to the phase of the exchange. Later calls have no effect. [`Self::renew_due`] then replaces the

@@ -3,6 +3,7 @@
 use super::Pair;
 use super::read::Facts;
 use anyhow::{Context, Result, ensure};
+use api::auth::authority::Authority;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
@@ -79,7 +80,7 @@ fn self_signed_at(common_name: &str, lifetime: Duration, key: &str, now: SystemT
 pub(super) fn cross_signed(common_name: &str, lifetime: Duration, key: &str, signer: &Pair) -> Result<String> {
     let mut params = authority_params(common_name, lifetime, SystemTime::now());
     params.use_authority_key_identifier_extension = true;
-    Ok(params.signed_by(&KeyPair::from_pem(key)?, &issuer(signer)?)?.pem())
+    signed(&params, &KeyPair::from_pem(key)?, signer)
 }
 
 fn authority_params(common_name: &str, lifetime: Duration, now: SystemTime) -> CertificateParams {
@@ -107,8 +108,7 @@ pub(super) fn leaf(signer: &Pair, leaf: &Leaf, lifetime: Duration) -> Result<Pai
         });
     }
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    let certificate = params.signed_by(&key, &issuer(signer)?)?;
-    Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
+    Ok(Pair { certificate: signed(&params, &key, signer)?, key: key.serialize_pem() })
 }
 
 /// A new ECDSA P-256 key, PEM.
@@ -119,6 +119,16 @@ pub(super) fn signing_key() -> Result<String> {
 /// The public part of a key, DER.
 pub(super) fn public_key(key: &str) -> Result<Vec<u8>> {
     Ok(KeyPair::from_pem(key)?.subject_public_key_info())
+}
+
+/// The certificate for `key`, PEM.
+fn signed(params: &CertificateParams, key: &KeyPair, signer: &Pair) -> Result<String> {
+    let certificate = params.signed_by(key, &issuer(signer)?)?;
+    if Facts::of(&certificate.pem())?.issuer == Facts::of(&signer.certificate)?.subject {
+        return Ok(certificate.pem());
+    }
+    // rcgen keeps only one attribute of each type, but an imported CA can have a name such as `DC=com, DC=example`.
+    Ok(Authority::from_pem(&signer.certificate, &signer.key)?.sign_again(certificate.der())?)
 }
 
 fn issuer(signer: &Pair) -> Result<Issuer<'static, KeyPair>> {

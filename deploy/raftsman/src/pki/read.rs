@@ -22,6 +22,8 @@ pub(crate) struct Facts {
     pub(crate) names: Vec<String>,
     /// `None` for an authority.
     pub(crate) usage: Option<Use>,
+    /// False if its basic constraints forbid further authorities below it.
+    pub(super) may_sign_authorities: bool,
     /// Seconds since the epoch.
     not_before: i64,
     /// Seconds since the epoch.
@@ -65,6 +67,9 @@ impl Facts {
             organisation: first(subject.iter_organization().find_map(|name| name.as_str().ok())),
             names,
             usage: if certificate.is_ca() { None } else { Some(usage(&certificate)?) },
+            may_sign_authorities: certificate
+                .basic_constraints()?
+                .is_none_or(|extension| extension.value.ca && extension.value.path_len_constraint != Some(0)),
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
             public_key: certificate.public_key().raw.to_vec(),

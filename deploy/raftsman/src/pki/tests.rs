@@ -212,3 +212,41 @@ fn the_signer_is_the_last_of_several_adopted_cas() {
     let pki = Pki::adopt(&folder.path().join("pki"), &ca, &other.key, None).unwrap();
     assert_eq!(pki.ca_certificate().unwrap(), other.certificate + &own.certificate);
 }
+
+/// Adopts a CA of another organization after `change` has been applied to the DER of its certificate.
+fn adopted(folder: &Path, constraints: rcgen::BasicConstraints, change: impl FnOnce(&mut [u8])) -> Pki {
+    let key = rcgen::KeyPair::from_pem(&issue::signing_key().unwrap()).unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(constraints);
+    params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "one");
+    params.distinguished_name.push(rcgen::DnType::OrganizationName, "two");
+    let mut der = params.self_signed(&key).unwrap().der().to_vec();
+    change(&mut der);
+    let ca = Pair { certificate: api_machinery::certificates::pem::encode_certificate(&der), key: key.serialize_pem() };
+    Pki::adopt(&folder.join("pki"), &ca, &ca.key, None).unwrap()
+}
+
+#[test]
+fn a_ca_whose_name_repeats_an_attribute_issues_valid_certificates() {
+    let folder = tempfile::tempdir().unwrap();
+    // rcgen cannot create such a name, so O becomes a second OU. The signature of a root is not verified.
+    let pki = adopted(folder.path(), rcgen::BasicConstraints::Unconstrained, |der| {
+        let organizations: Vec<usize> =
+            (0..der.len()).filter(|at| der[*at..].starts_with(&[6, 3, 0x55, 4, 10])).collect();
+        organizations.into_iter().for_each(|at| der[at + 4] = 11);
+    });
+    let name = Facts::of(&pki.ca_certificate().unwrap()).unwrap().subject;
+    assert!(name.ends_with("OU=one, OU=two"), "{name}");
+    assert!(pki.accepts("ca", "admin"));
+    pki.apply(&pki.successors(AUTHORITY_LIFETIME, jiff::Timestamp::now()).unwrap()).unwrap();
+    assert_eq!(Facts::of(&pki.cross_signed("ca").unwrap()).unwrap().issuer, name);
+}
+
+#[test]
+fn a_ca_that_may_not_sign_its_successor_is_reported() {
+    for (path_length, may_sign) in [(0, false), (1, true)] {
+        let folder = tempfile::tempdir().unwrap();
+        let pki = adopted(folder.path(), rcgen::BasicConstraints::Constrained(path_length), |_| {});
+        assert_eq!(pki.check_cross_signing().is_ok(), may_sign);
+    }
+}

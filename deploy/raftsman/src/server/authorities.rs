@@ -64,11 +64,17 @@ impl Authorities {
     /// Begins to replace the authorities, if this has not begun.
     ///
     /// # Errors
-    /// A key of the present authorities is missing, the store CA has expired, or the store does not respond.
+    /// A key of the present authorities is missing, the store CA has expired, an earlier exchange is in its last phase, or the
+    /// store does not respond.
     pub(crate) async fn begin(&self, lifetime: Duration) -> Result<()> {
         // Each phase opens new connections between the members.
         self.pki.check_store_ca()?;
-        if self.read(false).await?.is_some() {
+        if let Some(state) = self.read(false).await? {
+            ensure!(
+                state.exchange.phase < Phase::Remove,
+                "an earlier rotation is still removing its old CAs; start or remove these servers first: {}",
+                self.waiting_for(&state).join(", ")
+            );
             return Ok(());
         }
         let exchange = self.pki.successors(lifetime, jiff::Timestamp::now())?;

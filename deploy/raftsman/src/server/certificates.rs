@@ -338,6 +338,8 @@ mod tests {
             assert_eq!(accepted(), [true, has_admin]);
         }
         authorities.finish().await?;
+        let error = authorities.begin(AUTHORITY_LIFETIME).await.expect_err("unfinished").to_string();
+        assert!(error.contains("still removing"), "{error}");
         stages.shut_down(&api, &member).await
     }
 
