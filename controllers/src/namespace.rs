@@ -31,12 +31,14 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// deletion began.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Longest time after a failed request (kube-controller-manager: the same).
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Time at which each namespace was first seen to be terminating, by uid.
 type DeletionTimes = Arc<Mutex<HashMap<String, Instant>>>;
 
 pub fn start(context: &Context) {
-    let queue = Queue::new("namespace");
+    let queue = Queue::with_backoff_max("namespace", BACKOFF_MAX);
     let (keys, deletion_times) = (queue.clone(), DeletionTimes::default());
     let own = Arc::clone(&deletion_times);
     context.informers.namespaces.on_change(move |delta| {
@@ -63,7 +65,9 @@ async fn reconcile(client: &Client, name: &str, deletion_times: &DeletionTimes) 
     }
     let began_at = Instant::now();
     let findings = empty::empty(client, &namespace).await;
-    empty::report(client, &namespace, &findings).await?;
+    if let Err(error) = empty::report(client, &namespace, &findings).await {
+        tracing::warn!(namespace = name, %error, "failed to write the conditions of a terminating namespace");
+    }
     // If the informer has not shown this namespace yet, its event will queue the key again.
     let Some(deleted_at) = deletion_times.lock().get(uid(&namespace.metadata)).copied() else {
         return Ok(Next::Wait);
@@ -264,5 +268,29 @@ mod tests {
         assert_eq!(findings.finalizers.len(), 256);
         assert!(findings.finalizers.contains_key("example.com/000"));
         assert!(findings.finalizers.values().all(|count| *count == 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_namespace_is_removed_although_its_status_cannot_be_written() {
+        let (server, deletion_times) = (server("u", true), deletion_times("u"));
+        let own = server.clone();
+        let client = crate::testing::client_with(&server, move |_, path| {
+            own.deny_requests(path.ends_with("/status").then_some(403));
+        });
+        tokio::time::advance(GRACE_PERIOD).await;
+        assert_eq!(reconcile(&client, "a", &deletion_times).await.unwrap(), Next::Wait);
+        assert!(server.writes().last().unwrap().ends_with("/finalize"));
+    }
+
+    #[tokio::test]
+    async fn a_kind_whose_list_is_announced_but_not_served_counts_as_empty() {
+        for (code, is_empty) in [(405, true), (404, false), (503, false)] {
+            let server = server("u", true);
+            let own = server.clone();
+            let client = crate::testing::client_with(&server, move |_, path| {
+                own.fail_requests(path.ends_with("/configmaps").then_some(code));
+            });
+            assert_eq!(empty::empty(&client, &namespace(&server)).await.is_empty(), is_empty, "{code}");
+        }
     }
 }

@@ -105,7 +105,11 @@ where
                 if let Some(finalizer) = finalizer {
                     changes["$deleteFromPrimitiveList/finalizers"] = json!([finalizer]);
                 }
-                patch_metadata(api, candidate.as_ref(), changes).await?;
+                match patch_metadata(api, candidate.as_ref(), changes).await {
+                    // As in kube-controller-manager: the object can have been replaced, and does not count for its owner anyway.
+                    Err(kube::Error::Api(status)) if status.code == 422 => {}
+                    outcome => drop(outcome?),
+                }
             }
         }
     }
@@ -139,8 +143,8 @@ where
     Err(kube::Error::Api(Status::failure(&message, "Conflict").with_code(409).boxed()))
 }
 
-/// Changes an object's metadata by a strategic merge patch. Returns `None` if the object is gone, replaced or changed, which
-/// the watch will show.
+/// Changes an object's metadata by a strategic merge patch. Returns `None` if the object is gone or has changed, which the
+/// watch will show. 422 is an error, because admission policies deny with it.
 async fn patch_metadata<K>(api: &Api<K>, object: &K, mut changes: Value) -> Result<Option<K>, kube::Error>
 where
     K: Resource + Clone + DeserializeOwned + Debug,
@@ -149,8 +153,7 @@ where
     let patch = json!({ "metadata": changes });
     match api.patch(name(object.meta()), &PatchParams::default(), &Patch::Strategic(patch)).await {
         Ok(object) => Ok(Some(object)),
-        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 422) => Ok(None),
-        Err(error) => Err(error),
+        failed => crate::objects::ignore_gone_or_changed(failed).map(|()| None),
     }
 }
 
@@ -198,5 +201,24 @@ mod tests {
         let all = LabelSelector::default();
         let claimed = claim_all(&owner, &owners, Some(&all), vec![Arc::new(pod)], &pods).await.unwrap();
         assert_eq!(claimed[0].metadata.managed_fields, None);
+    }
+
+    #[tokio::test]
+    async fn a_denied_adoption_is_an_error() {
+        let owner = json!({"metadata": {"name": "o", "uid": "me"}});
+        let server = api_client::testing::Server::with([("/apis/apps/v1/namespaces/a/replicasets/o", owner.clone())]);
+        let owner: ReplicaSet = crate::testing::typed(owner);
+        let pod: Arc<Pod> = Arc::new(crate::testing::typed(json!({"metadata": {"name": "p", "uid": "p"}})));
+        for (code, is_webhook, is_error) in [(422, false, true), (404, true, true), (404, false, false)] {
+            let own = server.clone();
+            let client = crate::testing::client_with(&server, move |method, _| match is_webhook {
+                true => own.deny_requests((method == "PATCH").then_some(code)),
+                false => own.fail_requests((method == "PATCH").then_some(code)),
+            });
+            let (owners, pods) = (Api::namespaced(client.clone(), "a"), Api::namespaced(client, "a"));
+            let outcome =
+                claim_all(&owner, &owners, Some(&LabelSelector::default()), vec![Arc::clone(&pod)], &pods).await;
+            assert_eq!(outcome.is_err(), is_error, "{code} {is_webhook}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use crate::Context;
 use crate::discover::{self, Kind};
 use crate::informers::on_metadata;
 use crate::objects::{has_finalizer, name, uid};
-use api_client::errors::is_invalid_name;
+use api_client::errors::{is_denied_by_webhook, is_invalid_name};
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue, Recorder};
@@ -304,11 +304,13 @@ impl Collector {
             .filter(|node| node.identity.namespace.is_empty() || owner.can_own(&node.identity))
             .map(|node| node.identity.uid.clone())
             .collect();
+        // After a failure an administrator may remove the finalizer, which would delete all dependents that were not reached.
+        let mut outcome = Ok(());
         for dependent in dependents {
-            self.change_references(&dependent, |references| references.retain(|reference| reference.uid != own))
-                .await?;
+            let change = |references: &mut Vec<OwnerReference>| references.retain(|reference| reference.uid != own);
+            outcome = outcome.and(self.change_references(&dependent, change).await);
         }
-        Ok(())
+        outcome
     }
 
     /// Looks up an owner: in the graph if it is there and not waiting for its dependents, otherwise on the server.
@@ -492,7 +494,7 @@ fn policy(live: &ObjectMeta) -> PropagationPolicy {
 
 fn ignore_gone(outcome: Result<(), Error>) -> Result<(), Error> {
     match outcome {
-        Err(Error::Api(status)) if status.code == 404 => Ok(()),
+        Err(Error::Api(status)) if status.code == 404 && !is_denied_by_webhook(&status) => Ok(()),
         outcome => outcome,
     }
 }

@@ -63,7 +63,11 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &kind.resource);
     let collection = Request::new(api.resource_url());
     let mut is_empty = true;
-    visit_first(client, &collection, 1, |_| is_empty = false).await?;
+    match visit_first(client, &collection, 1, |_| is_empty = false).await {
+        // kube-controller-manager also accepts 404, which a CRD gives if its objects have just moved to another version.
+        Err(Error::Api(status)) if status.code == 405 => return Ok(()),
+        outcome => drop(outcome?),
+    }
     if is_empty {
         return Ok(());
     }

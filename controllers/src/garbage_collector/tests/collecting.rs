@@ -370,3 +370,17 @@ async fn kinds_are_kept_while_the_discovery_of_their_extension_server_fails() {
         assert_eq!(collector.kinds.is_namespaced("g/v1", "Widget").is_some(), is_known, "{versions}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_that_cannot_be_orphaned_keeps_its_owner_but_not_the_references_of_others() {
+    let dependents = ["a", "b", "c"].map(|name| object(name, &[owner("owner", false)], &[]));
+    let mut cluster = Cluster::new(dependents.into_iter().chain([object("owner", &[], &[ORPHAN])]));
+    cluster.watch();
+    let server = cluster.server.clone();
+    cluster.collector.client = testing::client_with(&cluster.server, move |method, path| {
+        server.deny_requests((method == "PATCH" && path == map("a")).then_some(404));
+    });
+    assert!(cluster.collector.work(&Key::new(ORPHAN, "owner")).await.is_err());
+    let is_owned = |name| cluster.server.get(&map(name)).unwrap()["metadata"]["ownerReferences"][0].is_object();
+    assert_eq!(["a", "b", "c"].map(is_owned), [true, false, false]);
+}
