@@ -94,7 +94,14 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
         let pods = observed.active().take(BURST_PODS_MAX).cloned().collect();
         // The next round would count the terminating pods of this one as failed.
         let has_next_round = observed.active().count() > BURST_PODS_MAX;
-        plan.action = if end.is_success && has_next_round { Action::Remove(pods) } else { Action::Stop(pods) };
+        plan.action = if end.is_success && has_next_round {
+            Action::Remove(pods)
+        } else if end.is_success && true_condition(&status, end.interim()).is_none() {
+            // If the condition then failed to be stored, the stopped pods could exceed the backoff limit.
+            Action::Nothing
+        } else {
+            Action::Stop(pods)
+        };
         return plan;
     }
     plan.recheck = deadline;

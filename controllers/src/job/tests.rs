@@ -298,13 +298,25 @@ fn a_pod_that_was_removed_for_a_suspension_does_not_match_the_failure_policy() {
 fn a_success_policy_ends_a_job_early() {
     let spec = |rule: Value| json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3, "successPolicy": {"rules": [rule]}});
     let pods = ["p0 Succeeded index=0", "p1 Running index=1", "p2 Running index=2"];
-    let met = "stop p1 p2; release p0 p1 p2; succeeded=1; completed=0; SuccessCriteriaMet:SuccessPolicy";
+    let met = "release p0; succeeded=1; completed=0; SuccessCriteriaMet:SuccessPolicy";
     let not_met = "release p0; succeeded=1; completed=0";
     check(spec(json!({"succeededCount": 1})), &pods, met);
     check(spec(json!({"succeededCount": 2})), &pods, not_met);
     check(spec(json!({"succeededIndexes": "0"})), &pods, met);
     check(spec(json!({"succeededIndexes": "0-1"})), &pods, not_met);
     check(spec(json!({"succeededIndexes": "0-1", "succeededCount": 1})), &pods, met);
+}
+
+#[test]
+fn a_success_policy_stops_pods_only_after_the_success_is_stored() {
+    let rules = json!({"rules": [{"succeededIndexes": "0"}]});
+    let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2, "successPolicy": rules});
+    let pods = [pod("p0 Succeeded index=0"), pod("p1 Running index=1")];
+    let (plan, tracking) = run(&job(&spec, &json!({})), &pods);
+    assert!(matches!(plan.action, Action::Nothing) && tracking.end.is_none());
+    let (plan, tracking) = run(&job(&spec, &json!(tracking.status)), &pods);
+    assert!(matches!(plan.action, Action::Stop(pods) if names(&pods) == "p1"));
+    assert!(tracking.end.is_some_and(|end| end.is_success));
 }
 
 #[test]
