@@ -208,7 +208,8 @@ impl Controller {
             now: report.now,
         };
         let deadline = Instant::now() + SYNC_PERIOD;
-        let reader = Reader { client: &self.client, kinds, namespace: &key.namespace, selector, workload, deadline };
+        let (client, namespace, pod_metrics) = (&self.client, &key.namespace, tokio::sync::OnceCell::new());
+        let reader = Reader { client, kinds, namespace, selector, workload, deadline, pod_metrics };
         let metrics = spec.metrics.as_deref().unwrap_or_default();
         let (mut statuses, mut measurements, mut first_failure) = (Vec::new(), Vec::new(), None);
         for (index, metric) in metrics.iter().enumerate().take(METRICS_MAX + 1) {

@@ -12,6 +12,7 @@ use k8s_openapi::api::autoscaling::v2::{
 use kube::Client;
 use kube::core::ApiResource;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// Reads the metrics of one autoscaler. Errors are messages.
@@ -23,6 +24,8 @@ pub(super) struct Reader<'a> {
     pub(super) selector: &'a str,
     pub(super) workload: Workload,
     pub(super) deadline: Instant,
+    /// The list from metrics.k8s.io, which is the same for all resources and containers.
+    pub(super) pod_metrics: OnceCell<Result<Vec<Value>, String>>,
 }
 
 pub(super) struct Measurement {
@@ -86,9 +89,11 @@ impl Reader<'_> {
                 pod["timestamp"].as_str()?.parse::<Timestamp>().ok()?.checked_sub(window).ok()?.as_second();
             Some((pod["metadata"]["name"].as_str()?.to_owned(), Sample { value, since_seconds }))
         };
-        let items = self
-            .list("resource", "metrics.k8s.io/v1beta1", &format!("pods?labelSelector={}", escape(self.selector)))
-            .await;
+        let list = async || {
+            let path = format!("pods?labelSelector={}", escape(self.selector));
+            self.list("resource", "metrics.k8s.io/v1beta1", &path).await
+        };
+        let items = self.pod_metrics.get_or_init(list).await.as_ref();
         let measure = if target.average_value.is_some() { "usage" } else { "utilization" };
         items
             .map_err(|error| format!("unable to get metrics for resource {resource}: {error}"))

@@ -154,7 +154,9 @@ fn request(pod: &Pod, resource: &str, only: Option<&str>) -> Result<f64, String>
     let amount =
         |resources: &Option<ResourceRequirements>| millis(&resources.as_ref()?.requests.as_ref()?.get(resource)?.0);
     if let (Some(amount), None) = (amount(&spec.resources), only) {
-        return Ok(amount);
+        // kube-controller-manager adds the overhead only to a request of the whole pod.
+        let overhead = spec.overhead.as_ref().and_then(|overhead| millis(&overhead.get(resource)?.0));
+        return Ok(amount + overhead.unwrap_or(0.0));
     }
     let containers =
         spec.containers.iter().chain(sidecars(spec)).filter(|one| only.is_none_or(|only| one.name == only));

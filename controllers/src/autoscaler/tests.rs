@@ -161,13 +161,18 @@ async fn the_highest_metric_sets_the_scale_and_an_unknown_one_prevents_scaling_d
 
 /// The number of polls in one sync of an autoscaler with this many invalid metrics.
 async fn polls_with_metrics(count: usize) -> usize {
-    let service = tower::service_fn(|request: http::Request<Body>| {
+    polls_with(vec![json!({"type": "Unknown"}); count], |_| {}).await
+}
+
+/// `on_request` gets the URI of each request.
+async fn polls_with(metrics: Vec<Value>, on_request: impl Fn(&str) + Send + 'static) -> usize {
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        on_request(&request.uri().to_string());
         let body = Body::from(respond(&request.uri().to_string()).to_string().into_bytes());
         std::future::ready(Ok::<_, kube::Error>(http::Response::new(body)))
     });
     let context = context(&kube::Client::new(service, "a"));
     let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
-    let metrics = vec![json!({"type": "Unknown"}); count];
     let spec = json!({"scaleTargetRef": web, "maxReplicas": 9, "metrics": metrics});
     context.informers.autoscalers.apply(typed(json!({"metadata": {"name": "h", "namespace": "a"}, "spec": spec})));
     let resource = ApiResource::erase::<Deployment>(&());
@@ -358,8 +363,15 @@ async fn the_metrics_of_pods_are_read_in_pieces() {
     let server = api_client::testing::Server::default();
     let (client, deadline) = (server.client(), tokio::time::Instant::now() + std::time::Duration::from_secs(15));
     let workload = Workload { replicas: 1, existing: 1, pods: Vec::new(), tolerated: 0.9..=1.1, now: at(0) };
-    let reader =
-        super::metrics::Reader { client: &client, kinds: &[], namespace: "a", selector: "a", workload, deadline };
+    let reader = super::metrics::Reader {
+        client: &client,
+        kinds: &[],
+        namespace: "a",
+        selector: "a",
+        workload,
+        deadline,
+        pod_metrics: Default::default(),
+    };
     let metric = crate::testing::typed(json!({"resource": {"name": "cpu", "target": {"averageUtilization": 50}}}));
     let pods = "/apis/metrics.k8s.io/v1beta1/namespaces/a/pods";
     let outcome = crate::testing::assert_reads_in_pieces(&server, pods, reader.measure(&metric)).await;
@@ -386,4 +398,28 @@ async fn an_autoscaler_is_retried_in_its_period_after_many_errors() {
         tokio::time::sleep(std::time::Duration::from_secs(60)).await;
         assert!(!server.requests().is_empty(), "minute {minute}");
     }
+}
+
+#[tokio::test]
+async fn the_resource_metrics_of_an_autoscaler_share_one_request() {
+    let lists = Arc::new(std::sync::atomic::AtomicUsize::new(0));
+    let counted = Arc::clone(&lists);
+    let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"averageUtilization": 50}}});
+    polls_with(vec![metric; 100], move |uri| {
+        counted.fetch_add(usize::from(uri.starts_with("/apis/metrics.k8s.io")), std::sync::atomic::Ordering::SeqCst);
+    })
+    .await;
+    assert_eq!(lists.load(std::sync::atomic::Ordering::SeqCst), 1);
+}
+
+#[test]
+fn the_overhead_counts_for_a_pod_with_its_own_request() {
+    let mut pod = pod("p", "True");
+    pod.spec =
+        typed(json!({"containers": [], "resources": {"requests": {"cpu": "500m"}}, "overhead": {"cpu": "250m"}}));
+    let workload =
+        Workload { replicas: 1, existing: 1, pods: vec![Arc::new(pod)], tolerated: 0.9..=1.1, now: at(1000) };
+    let samples = HashMap::from([("p".to_owned(), Sample { value: 450.0, since_seconds: 990 })]);
+    let (_, current) = workload.by_pods(&samples, &typed(json!({"averageUtilization": 50})), "cpu", None).unwrap();
+    assert_eq!(current.average_utilization, Some(60));
 }
