@@ -36,8 +36,13 @@ const REQUESTS_PER_SERVICE_MAX: usize = 3072;
 const RESERVED_REQUESTS: usize = 512;
 /// Number of requests in progress at which a client counts as busy.
 const BUSY_CLIENT_REQUESTS: usize = 16;
-/// Time in which the machine of an endpoint must acknowledge a connection or a repeatable request.
-const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(2);
+/// Time in which the machine of an endpoint must acknowledge a connection.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Time in which it must acknowledge a repeatable request. Linux also ends a quiet connection after this time without a response to
+/// a keepalive probe, however few probes it has sent.
+const ACKNOWLEDGE_MAX: Duration = Duration::from_secs(4);
+/// Probes within [`ACKNOWLEDGE_MAX`]. With only one, a single lost packet would end a long poll.
+const PROBES: u32 = 3;
 /// Time until the headers of the response, counted from the last progress of the upload.
 const RESPONSE_MAX: Duration = Duration::from_secs(300);
 /// Lifetime of unused connections to endpoints. Common servers close them after 5 s, and a request at that moment would fail.
@@ -171,11 +176,12 @@ fn is_unreachable(error: &hyper_util::client::legacy::Error) -> bool {
 fn client(unacknowledged_max: Option<Duration>) -> Client<Connector, SharedBody> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(ACKNOWLEDGE_MAX));
+    connector.set_connect_timeout(Some(CONNECT_MAX));
     connector.set_tcp_user_timeout(unacknowledged_max);
     // Detects the loss of a machine that has already acknowledged the request.
-    connector.set_keepalive(Some(ACKNOWLEDGE_MAX));
-    connector.set_keepalive_interval(Some(ACKNOWLEDGE_MAX));
+    let between_probes = unacknowledged_max.map_or(CONNECT_MAX, |max| max / (PROBES + 1));
+    connector.set_keepalive(Some(between_probes));
+    connector.set_keepalive_interval(Some(between_probes));
     Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_MAX)

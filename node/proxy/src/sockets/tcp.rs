@@ -58,11 +58,16 @@ async fn handle(listener: &Listener, stream: TcpStream, client: IpAddr) -> io::R
 
 /// Copies in both directions. `copy_bidirectional` would not notice the loss of a client after its FIN, or while the backend does not read.
 async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> {
+    // Until a side has got all of its input, it must not take a close for the end of that input. The relay can also be dropped.
+    node_sockets::reset_on_close(&client)?;
+    node_sockets::reset_on_close(&backend)?;
+    let close_normally = |stream: &TcpStream| rustix::net::sockopt::set_socket_linger(stream, None);
     let ((from_client, mut to_client), (mut from_backend, mut to_backend)) = (client.split(), backend.split());
     let (progress, uploaded) = (Notify::new(), CancellationToken::new());
     let upload = async {
         tokio::io::copy(&mut InspectReader::new(from_client, |_| progress.notify_one()), &mut to_backend).await?;
         uploaded.cancel();
+        close_normally(to_backend.as_ref())?;
         to_backend.shutdown().await
     };
     let download = async {
@@ -70,15 +75,11 @@ async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> 
         while let bytes @ 1.. = unless_gone(to_client.as_ref(), &progress, from_backend.read(&mut buffer)).await?? {
             to_client.write_all(&buffer[..bytes]).await?;
         }
+        close_normally(to_client.as_ref())?;
         to_client.shutdown().await?;
         unless_gone(to_client.as_ref(), &progress, uploaded.cancelled()).await
     };
-    let outcome = tokio::try_join!(upload, download).map(drop);
-    if outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) && !uploaded.is_cancelled() {
-        // After a normal close, the backend would take its input for complete.
-        node_sockets::reset_on_close(&backend)?;
-    }
-    outcome
+    tokio::try_join!(upload, download).map(drop)
 }
 
 /// Waits for `work`. Fails if the connection of the client has ended, and its upload has then made no `progress` for a [`CHECK_PERIOD`].
@@ -182,6 +183,31 @@ mod tests {
         tokio::time::pause();
         timeout(100 * HOUR, relayed).await.expect("the relay ends").unwrap_err();
         backend.read_to_end(&mut Vec::new()).await.unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn a_reset_of_one_side_reaches_the_other() {
+        for is_from_client in [true, false] {
+            let ((client, inner), (outer, backend)) = (pair().await, pair().await);
+            let (mut sender, mut receiver) = if is_from_client { (client, backend) } else { (backend, client) };
+            let abort = async {
+                sender.write_u8(1).await.unwrap();
+                receiver.read_u8().await.unwrap();
+                node_sockets::reset_on_close(&sender).unwrap();
+                drop(sender);
+                receiver.read_u8().await.unwrap_err().kind()
+            };
+            assert_eq!(tokio::join!(relay(inner, outer), abort).1, io::ErrorKind::ConnectionReset, "{is_from_client}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_evicted_connection_ends_with_a_reset() {
+        let ((client, inner), (outer, backend)) = (pair().await, pair().await);
+        timeout(Duration::ZERO, relay(inner, outer)).await.unwrap_err();
+        for mut side in [client, backend] {
+            assert_eq!(side.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        }
     }
 
     #[tokio::test]
