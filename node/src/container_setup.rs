@@ -9,6 +9,7 @@ pub mod fields;
 pub mod network;
 mod pulled;
 pub mod registry;
+mod request_rates;
 pub mod security;
 pub mod services;
 pub mod sources;
@@ -34,6 +35,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::Client;
 use node_cri::{ContainerConfig, Image, Mount, Profile, SandboxConfig, SandboxStatus};
 use pulled::PulledImages;
+use request_rates::RequestRates;
 use sources::{FetchError, Fetcher};
 use std::collections::HashMap;
 use std::fs;
@@ -68,6 +70,7 @@ pub struct ContainerSetup {
     measuring: Arc<Semaphore>,
     /// Limits the threads that parse image pull secrets.
     parsing_secrets: Slots,
+    rates: RequestRates,
 }
 
 /// Errors that prevent the creation of a container.
@@ -109,6 +112,7 @@ impl ContainerSetup {
             settings,
             measuring: Arc::new(Semaphore::new(usage::MEASURED_PODS_MAX)),
             parsing_secrets: Slots::new(registry::CONCURRENT_PARSES_MAX),
+            rates: RequestRates::default(),
         }
     }
 
@@ -147,8 +151,10 @@ impl ContainerSetup {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
         let from_files = env_files::read(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
+        let wanted = environment::references(container);
+        self.rates.wait(namespace, wanted.len()).await;
         let fetched = async {
-            let sources = self.fetcher.fetch_for_variables(namespace, &environment::references(container)).await?;
+            let sources = self.fetcher.fetch_for_variables(namespace, &wanted).await?;
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))
         };
         let (sources, services) = match tokio::time::timeout(API_MAX, fetched).await {

@@ -58,6 +58,7 @@ impl ContainerSetup {
             if reference.name.is_empty() {
                 continue;
             }
+            self.rates.wait(namespace, 1).await;
             let begun = tokio::time::Instant::now();
             let fetched = tokio::time::timeout(time_left, api.get_opt(&reference.name)).await;
             time_left = time_left.saturating_sub(begun.elapsed());

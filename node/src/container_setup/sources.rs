@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// Maximum size of the objects that a pod's volumes, or the environment of one container, refer to.
 const BYTES_MAX: usize = 64 << 20;
+/// Maximum number of these objects. Each needs a request.
+const OBJECTS_MAX: usize = 1000;
 /// Memory of an entry besides the text of its key and value. An object can have 100,000 tiny entries.
 const ENTRY_BYTES: usize = 64;
 /// Estimated memory of the error of an unreadable object, besides its text.
@@ -43,6 +45,8 @@ pub enum FetchError {
     Api(#[from] kube::Error),
     #[error("the ConfigMaps and secrets are longer than {} bytes", BYTES_MAX)]
     TooLong,
+    #[error("there are more than {} ConfigMaps and secrets", OBJECTS_MAX)]
+    TooMany,
     #[error("waiting for other pods with long ConfigMaps and secrets")]
     Busy,
     #[error(
@@ -111,6 +115,8 @@ pub struct Sources {
     response_bytes: usize,
     /// The slot for long objects.
     slot: Option<Slot>,
+    /// True if only some of the pod's objects were requested.
+    pub(super) is_partial: bool,
 }
 
 impl Fetcher {
@@ -157,6 +163,9 @@ impl Fetcher {
         wanted: &BTreeSet<(Kind, String)>,
         trim: fn(ConfigMap) -> ConfigMap,
     ) -> Result<Sources, FetchError> {
+        if wanted.len() > OBJECTS_MAX {
+            return Err(FetchError::TooMany);
+        }
         let [config_maps, secrets] =
             [ConfigMap::url_path(&(), Some(namespace)), Secret::url_path(&(), Some(namespace))]
                 .map(kube::core::Request::new);
@@ -307,6 +316,9 @@ impl Sources {
         let key = (kind, name.to_owned());
         if let Some(error) = self.failed.get(&key) {
             return Err(format!("failed to get {} {name:?}: {error}", kind.resource()));
+        }
+        if self.is_partial && !self.found.contains_key(&key) {
+            return Err(format!("{} {name:?} was not read", kind.resource()));
         }
         match self.found.get(&key).and_then(Option::as_ref) {
             None if !optional => Err(format!("{} {name:?} not found", kind.resource())),

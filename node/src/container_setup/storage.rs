@@ -12,6 +12,7 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
+use super::sources::{FetchError, Kind, Sources};
 use super::{ContainerSetup, fields};
 use crate::api_request::API_MAX;
 use crate::csi;
@@ -44,6 +45,10 @@ pub(crate) use removal::Folder;
 
 /// Time between two updates of the files from ConfigMaps, secrets, tokens and certificates (kubelet: `syncFrequency`).
 pub const REFRESH: Duration = Duration::from_secs(60);
+/// The ConfigMap in the volume that the API server adds for the token of the service account.
+const ROOT_CA: &str = "kube-root-ca.crt";
+/// Time limit for reading it alone. It is short because an API server that hangs has already delayed the pod's containers.
+const ROOT_CA_MAX: Duration = Duration::from_secs(2);
 const EMPTY_DIR: &str = "empty-dir";
 const NFS: &str = "nfs";
 /// Folder of the image volumes. Beside each of them is a file `NAME.id` with the ID of its image.
@@ -140,15 +145,13 @@ impl ContainerSetup {
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
-            let trust_bundles = TrustBundles::fetch(self.client(), payload::trust_bundle_projections(pod)).await;
-            let sources = self.fetcher().fetch_for_volumes(namespace, &payload::references(pod)).await;
-            sources.map(|sources| (sources, trust_bundles)).map_err(fetch_failed)
+            TrustBundles::fetch(self.client(), payload::trust_bundle_projections(pod)).await
         };
-        let no_response = |_| "MountVolume.SetUp failed: the API server does not respond".to_owned();
         let requester = Requester { client: self.client(), node_name: &self.options().node_name, pod };
         let certified = state.certificates.ensure(&requester, payload::certificate_projections(pod), Timestamp::now());
         let (fetched, failed) = tokio::join!(tokio::time::timeout(API_MAX, fetched), certified);
-        let (sources, trust_bundles) = fetched.map_err(no_response)??;
+        let trust_bundles = fetched.map_err(no_response)?;
+        let sources = self.fetch_sources(pod, &mut errors).await?;
         errors.extend(failed.into_iter().map(|(volume, error)| of_volume(&volume, error)));
         let addresses = self.addresses(pod, pod_ips);
         let inputs = payload::Inputs {
@@ -218,6 +221,28 @@ impl ContainerSetup {
         (state.made_at, state.made_from, state.debuggers) = (Some(Instant::now()), metadata(pod), debuggers);
         state.made = volumes_by_name(pod).into_keys().map(str::to_owned).collect();
         Ok(())
+    }
+
+    /// Fetches the ConfigMaps and Secrets of all volumes. If that fails, it adds the error and fetches only the one that the volume with
+    /// the service account's token needs, so that the token is still renewed.
+    async fn fetch_sources(&self, pod: &Pod, errors: &mut Vec<String>) -> Result<Sources, String> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let fetch = async |wanted: BTreeSet<_>, limit| {
+            let fetched = tokio::time::timeout(limit, self.fetcher().fetch_for_volumes(namespace, &wanted)).await;
+            fetched.map_err(no_response)?.map_err(fetch_failed)
+        };
+        let wanted = payload::references(pod);
+        self.rates.wait(namespace, wanted.len()).await;
+        let root_ca = wanted.get(&(Kind::ConfigMap, ROOT_CA.to_owned())).filter(|_| wanted.len() > 1).cloned();
+        match (fetch(wanted, API_MAX).await, root_ca) {
+            (Err(error), Some(root_ca)) => {
+                errors.insert(0, error);
+                let mut sources = fetch([root_ca].into(), ROOT_CA_MAX).await?;
+                sources.is_partial = true;
+                Ok(sources)
+            }
+            (outcome, _) => outcome,
+        }
     }
 
     /// Returns the volumes that the pod may mount, by their names in the pod, and the first error.
@@ -377,7 +402,11 @@ fn is_read_only(volume: &Volume) -> bool {
     own.map_or(!matches!(kind(volume), EMPTY_DIR | CLAIM), |own| own == Some(true))
 }
 
-fn fetch_failed(error: super::sources::FetchError) -> String {
+fn no_response(_: tokio::time::error::Elapsed) -> String {
+    "MountVolume.SetUp failed: the API server does not respond".to_owned()
+}
+
+fn fetch_failed(error: FetchError) -> String {
     format!("MountVolume.SetUp failed: {error}")
 }
 

@@ -466,3 +466,23 @@ async fn a_pod_cannot_fill_the_memory_by_keeping_replaced_files_open() {
     let is_rejected = |error: &Option<String>| error.as_ref().map(|error| error.contains("keep replaced files open"));
     assert_eq!(errors.iter().map(is_rejected).collect::<Vec<_>>(), [None, None, None, Some(true), None], "{errors:?}");
 }
+
+#[tokio::test]
+async fn the_token_is_written_although_the_objects_of_other_volumes_are_too_long() {
+    let root = tempfile::tempdir().unwrap();
+    let object = |name: &str, text: String| ("configmaps", json!({"metadata": {"name": name}, "data": {"k": text}}));
+    let api = FakeApi::new([object("big", "x".repeat(65 << 20)), object("kube-root-ca.crt", "ca".into())]);
+    let status = json!({"token": "t", "expirationTimestamp": "2100-01-01T00:00:00Z"});
+    api.respond_at("/token", json!({"metadata": {}, "spec": {"audiences": []}, "status": status}));
+    let (options, real) = testing::options(root.path());
+    let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+    let sources = json!([{"serviceAccountToken": {"path": "token"}}, {"configMap": {"name": "kube-root-ca.crt"}}]);
+    let volumes = json!([{"name": "a", "configMap": {"name": "big", "optional": true}}, {"name": "b", "projected": {"sources": sources}}]);
+    let pod = pod(volumes, json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/b"}]));
+    let error = setup.ensure_volumes(&pod, &[], &mut State::default()).await.unwrap_err();
+    let token = fs::read_to_string(volume_folder(root.path(), "u1", "projected", "b").join("token"));
+    let is_emptied = volume_folder(root.path(), "u1", "configmap", "a").exists();
+    setup.remove_volumes(&pod).await.unwrap();
+    assert_eq!((token.ok().as_deref(), is_emptied), (Some("t"), false));
+    assert!(error.contains("are longer than"), "{error}");
+}
