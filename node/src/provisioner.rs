@@ -33,6 +33,8 @@ pub use plan::NAME;
 const WORKERS: usize = 4;
 /// Time after which the removal of a folder lets the other removals go first.
 const REMOVAL_TURN: Duration = Duration::from_secs(10);
+/// Time after which a removal checks again whether the claims have been listed.
+const LIST_WAIT: Duration = Duration::from_secs(10);
 /// Mode of the folder with all volumes. Only root may enter it: containers reach their volumes by mounts.
 const ROOT_MODE: u32 = 0o700;
 /// Mode of a volume. Every user of a container may write to it.
@@ -188,7 +190,10 @@ impl Provisioner {
         let agrees = |live: &PersistentVolume| live.metadata.uid == volume.metadata.uid && removal(live) == decision;
         let Some(live) = volumes.get_opt(name).await?.filter(agrees) else { return Ok(Next::Wait) };
         // An incomplete list of claims could lack the one that now has this volume.
-        if !self.claims.is_current() || self.is_claimed_again(&live) {
+        if !self.claims.is_current() {
+            return Ok(Next::After(LIST_WAIT));
+        }
+        if self.is_claimed_again(&live) {
             return Ok(Next::Retry);
         }
         if let Some(root) = root.as_deref().filter(|_| decision == Removal::Delete) {

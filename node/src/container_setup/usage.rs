@@ -34,13 +34,15 @@ pub struct Usage {
 impl Usage {
     /// The sum without the volumes in memory.
     pub fn disk_bytes(&self, pod: &Pod) -> u64 {
-        let in_memory = |volume: &Volume| {
-            volume.empty_dir.as_ref().is_some_and(|one| one.medium.as_ref().is_some_and(|medium| !medium.is_empty()))
-        };
-        let on_disk = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|one| !in_memory(one));
+        let on_disk = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|one| is_on_disk(one));
         let of_volumes: u64 = on_disk.filter_map(|volume| self.volumes.get(&volume.name)).sum();
         self.files + of_volumes + self.previous_layers + self.containers.values().sum::<u64>()
     }
+}
+
+/// False for an emptyDir in memory or in huge pages.
+fn is_on_disk(volume: &Volume) -> bool {
+    volume.empty_dir.as_ref().is_none_or(|one| one.medium.as_deref().unwrap_or_default().is_empty())
 }
 
 /// True if any storage of the pod is limited. Critical pods are never evicted, so their limits have no effect.

@@ -60,11 +60,17 @@ pub(super) struct Used {
 }
 
 impl Files {
-    /// File systems are distinguished by their size. Device numbers also differ between the subvolumes of one Btrfs.
+    /// File systems are distinguished by their size and free space. Device numbers also differ between the subvolumes of one Btrfs.
     fn of(signal: Signal, levels: &Levels) -> Self {
-        let size = |wanted: Signal| levels.iter().find(|one| one.0 == wanted).map(|one| one.1.capacity);
+        let level = |wanted: Signal| levels.iter().find(|one| one.0 == wanted).map(|one| &one.1);
+        let is_of_node = |images: &Level| {
+            // The free space can change between the two measurements.
+            level(Signal::NodeBytes).is_some_and(|node| {
+                node.capacity == images.capacity && node.available.abs_diff(images.available) <= node.capacity / 100
+            })
+        };
         match signal {
-            _ if size(Signal::ImageBytes).is_none_or(|bytes| Some(bytes) == size(Signal::NodeBytes)) => Self::All,
+            _ if level(Signal::ImageBytes).is_none_or(is_of_node) => Self::All,
             Signal::ImageBytes | Signal::ImageInodes => Self::Layers,
             _ => Self::LogsAndVolumes,
         }
@@ -283,6 +289,15 @@ mod tests {
             let files =
                 Files::of(signal, &vec![(Signal::NodeBytes, level(9)), (Signal::ImageBytes, level(image_capacity))]);
             assert_eq!(files.used(&Pod::default(), usage.clone(), Resource::Storage).total, wanted, "{files:?}");
+        }
+    }
+
+    #[test]
+    fn two_disks_of_equal_size_are_distinguished_by_their_free_space() {
+        for (available, is_one_disk) in [(51, true), (900, false)] {
+            let level = |available| Level { available, capacity: 1000 };
+            let levels = vec![(Signal::NodeBytes, level(available)), (Signal::ImageBytes, level(50))];
+            assert_eq!(matches!(Files::of(Signal::ImageBytes, &levels), Files::All), is_one_disk);
         }
     }
 

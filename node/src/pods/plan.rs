@@ -43,6 +43,8 @@ pub enum Action {
         /// Overrides the pod's grace period.
         grace_seconds: Option<i64>,
     },
+    /// Stop all containers at the same time, and sidecars last: their sandbox is lost.
+    StopContainers,
     /// Stop all containers and sandboxes: the pod is being deleted or has ended.
     StopPod,
     /// Remove a container that is not needed any more, not even for its log.
@@ -151,10 +153,7 @@ pub fn plan(pod: &Pod, observed: &Observed, backoff: &Backoff, health: &Health, 
         plan.to_replace = unreplaced(pod, observed, health);
     }
     if observed.sandbox().is_none() && !has_finished {
-        for container in observed.running() {
-            let message = format!("Stopping container {}", container.name);
-            plan.actions.push(Action::Stop { id: container.id.clone(), message, grace_seconds: None });
-        }
+        plan.actions.extend(observed.running().next().map(|_| Action::StopContainers));
         let attempt = observed.sandboxes.first().map_or(0, |sandbox| sandbox.attempt + 1);
         plan.actions.push(Action::CreateSandbox(attempt));
         return plan;

@@ -81,6 +81,7 @@ fn describe(actions: &[Action]) -> String {
         Action::CreateSandbox(attempt) => format!("sandbox#{attempt}"),
         Action::Start { name, attempt, .. } => format!("start {name}#{attempt}"),
         Action::Stop { id, .. } => format!("stop {id}"),
+        Action::StopContainers => "stop containers".into(),
         Action::StopPod => "stop pod".into(),
         Action::Remove(id) => format!("remove {id}"),
         Action::Finish => "finish".into(),
@@ -147,7 +148,7 @@ fn a_new_sandbox_does_not_repeat_containers_that_have_ended_for_good() {
 #[test]
 fn a_container_in_an_unknown_state_is_stopped_before_another_one_starts() {
     check(json!({}), true, "c:0:unknown", "stop c:0:unknown");
-    check(json!({}), false, "c:0:unknown", "stop c:0:unknown, sandbox#0");
+    check(json!({}), false, "c:0:unknown", "stop containers, sandbox#0");
 }
 
 #[test]

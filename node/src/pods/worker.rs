@@ -439,6 +439,10 @@ impl Worker {
                 }
                 self.stop(pod, observed, &[(one, grace(pod, *grace_seconds))]).await
             }
+            Action::StopContainers => {
+                self.interrupted.add(observed.running().filter(|one| !self.stopping.contains(&one.id)));
+                self.stop_pod(pod, observed, None).await
+            }
             Action::StopPod => self.stop_pod(pod, observed, grace_of_failure).await,
             Action::Remove(id) => {
                 if let Some(one) = observed.containers.iter().find(|one| one.id == *id) {

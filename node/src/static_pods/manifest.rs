@@ -11,7 +11,7 @@ use crate::volumes::payload;
 use api_client::volumes::claims_of_pod;
 use api_machinery::codec::{self, Format};
 use api_machinery::pod::quality;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, Toleration};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus, Toleration, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -59,6 +59,11 @@ fn set_defaults(spec: &mut PodSpec, node_name: &str) {
     });
     let (operator, effect) = (Some("Exists".to_owned()), Some("NoExecute".to_owned()));
     spec.tolerations.get_or_insert_default().push(Toleration { operator, effect, ..Toleration::default() });
+    for volume in spec.volumes.iter_mut().flatten() {
+        if *volume == (Volume { name: volume.name.clone(), ..Volume::default() }) {
+            volume.empty_dir.get_or_insert_default();
+        }
+    }
     for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
         let name = container.image.as_deref().and_then(|image| image.rsplit('/').next()).unwrap_or_default();
         if !name.contains(':') || name.ends_with(":latest") {
@@ -146,5 +151,13 @@ mod tests {
         };
         assert_eq!(key(&with_claims("").unwrap()), ("default", "p-n"));
         assert!(with_claims("{name: gpu, resourceClaimName: gpu}").unwrap_err().contains("may not refer"));
+    }
+
+    #[test]
+    fn a_volume_without_a_source_is_an_empty_dir() {
+        let spec = "{containers: [{name: c}], volumes: [{name: a}, {name: b, emptyDir: null}, {name: c, hostPath: {path: /}}]}";
+        let pod = parse(format!("kind: Pod\nmetadata: {{name: p}}\nspec: {spec}").as_bytes(), "n").unwrap();
+        let volumes = pod.spec.unwrap().volumes.unwrap();
+        assert_eq!(volumes.iter().map(|volume| volume.empty_dir.is_some()).collect::<Vec<_>>(), [true, true, false]);
     }
 }

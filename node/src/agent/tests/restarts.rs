@@ -241,3 +241,17 @@ async fn the_statuses_of_app_containers_are_sorted_by_name() {
     let statuses = api.until(|write| write.body["status"]["containerStatuses"].as_array().cloned()).await;
     assert_eq!([&statuses[0]["name"], &statuses[1]["name"]], ["proxy", "web"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_containers_of_a_lost_sandbox_share_one_grace_period() {
+    let (mut pod, runtime) = job_that_exits_cleanly();
+    let container = |name| json!({"name": name, "image": "web", "lifecycle": {"preStop": {"sleep": {"seconds": 25}}}});
+    pod["spec"]["containers"] = json!(["a", "b", "c"].map(container));
+    let api = FakeApi::new([("nodes", node()), ("pods", pod)]);
+    let _node = start_real_node(&api, &runtime).await;
+    until(|| api.writes().iter().any(|write| write.body["status"]["phase"] == "Running")).await;
+    runtime.inner.kill_sandbox_process(&runtime.inner.list_pod_sandboxes(None).await.unwrap()[0].id);
+    let began = tokio::time::Instant::now();
+    until(|| runtime.created().iter().filter(|one| one.attempt == 1).count() == 3).await;
+    assert!((25..70).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}

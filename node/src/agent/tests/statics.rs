@@ -138,3 +138,18 @@ async fn other_files_do_not_keep_the_pod_of_a_changed_or_deleted_manifest() {
         supervisor.shut_down();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_manifest_that_changed_while_the_agent_was_stopped_replaces_its_pod_without_the_api_server() {
+    let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    let manifest = root.path().join("p.json");
+    write_manifest(&manifest);
+    let (name, namespace, uid) = ("p-n1".to_owned(), "default".to_owned(), "0".repeat(32));
+    let old = SandboxConfig { name, namespace, uid, ..Default::default() };
+    runtime.inner.run_pod_sandbox(&old).await.unwrap();
+    let (api, options) = (FakeApi::new([]), options_with_manifest(root.path(), &manifest));
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("run_pod_sandbox")).await;
+    assert!(runtime.inner.list_pod_sandboxes(Some(&old.uid)).await.unwrap().iter().all(|sandbox| !sandbox.ready));
+    supervisor.shut_down();
+}

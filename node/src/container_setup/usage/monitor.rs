@@ -29,7 +29,8 @@ const MEASUREMENT_MAX: Duration = Duration::from_secs(10);
 
 /// The paths of a pod's files.
 struct Folders {
-    volumes: Vec<(String, PathBuf)>,
+    /// Name, path and [`super::is_on_disk`] of each emptyDir.
+    volumes: Vec<(String, PathBuf, bool)>,
     logs: PathBuf,
     files: [PathBuf; 2],
     /// See [`Runtime::sandbox_folder`] and [`Runtime::volumes_folder`].
@@ -43,7 +44,9 @@ impl Folders {
         let empty_dirs = volumes.filter(|volume| volume.empty_dir.is_some());
         Self {
             volumes: empty_dirs
-                .map(|volume| (volume.name.clone(), empty_dir_folder(root, uid(pod), &volume.name)))
+                .map(|volume| {
+                    (volume.name.clone(), empty_dir_folder(root, uid(pod), &volume.name), super::is_on_disk(volume))
+                })
                 .collect(),
             logs: setup.settings().logs().path(&folders::name(pod)),
             files: [HOSTS_FILE, TERMINATION_FOLDER].map(|name| pod_folder(root, uid(pod)).join(name)),
@@ -106,8 +109,8 @@ impl ContainerSetup {
             usage.layers.clone_from(&usage.containers);
             usage.layer_inodes = usage.inodes;
             usage.files = folders.files.iter().map(used).sum();
-            for (name, folder) in &folders.volumes {
-                let bytes = walk(folder, usize::MAX, is_over, |_, _| usage.inodes += 1).bytes;
+            for (name, folder, is_on_disk) in &folders.volumes {
+                let bytes = walk(folder, usize::MAX, is_over, |_, _| usage.inodes += u64::from(*is_on_disk)).bytes;
                 usage.volumes.insert(name.clone(), bytes);
             }
             usage.containers.iter_mut().for_each(|(name, bytes)| *bytes += used(&folders.logs.join(name)));
@@ -180,6 +183,18 @@ mod tests {
         let (usage, _) = setup.measure_running(&pod, &Observed::default(), &runtime).await;
         assert!(usage.volumes["v"] >= 1 << 20 && usage.files >= 1 << 20, "{usage:?}");
         assert_eq!(usage.inodes, 1);
+    }
+
+    #[tokio::test]
+    async fn files_in_memory_take_no_inodes_of_the_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let spec = json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {"medium": "Memory"}}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
+        fs::create_dir_all(empty_dir_folder(root.path(), "u", "v").join("folder")).unwrap();
+        let runtime: Arc<dyn Runtime> = Arc::new(FaultyRuntime::new());
+        assert_eq!(setup.measure_running(&pod, &Observed::default(), &runtime).await.0.inodes, 0);
     }
 
     #[tokio::test(start_paused = true)]

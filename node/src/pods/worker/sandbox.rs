@@ -1,12 +1,13 @@
 //! Creates the sandbox of a pod.
 
-use super::{Failure, Worker};
+use super::{Failure, Worker, grace};
 use crate::api_request::API_MAX;
 use crate::container_setup::network;
 use crate::pods::config;
-use crate::pods::observed::{AllSandboxes, Observed};
+use crate::pods::observed::{AllSandboxes, Observed, uid};
 use crate::pods::resources::Size;
-use crate::static_pods::is_static_uid;
+use crate::static_pods::{is_static_uid, key};
+use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
@@ -46,7 +47,9 @@ impl Worker {
     async fn create_sandbox(&mut self, pod: &Pod, attempt: u32) -> Result<(), Failure> {
         let mut sandbox = self.sandbox_config(pod, attempt).await?;
         config::check_bandwidths(&sandbox).map_err(Failure::Sandbox)?;
-        if attempt == 0 && self.may_be_restored {
+        if is_static_uid(uid(pod)) {
+            self.unless_ending(self.stop_old_versions(pod)).await??;
+        } else if attempt == 0 && self.may_be_restored {
             self.require_stopped_successors(pod).await?;
         }
         if let Some(name) =
@@ -61,6 +64,24 @@ impl Worker {
         sandbox.host.own_users = ids.map_err(Failure::Sandbox)?;
         self.set_cgroup(pod, Size::of_pod(pod)).await.map_err(Failure::Sandbox)?;
         self.shared.runtime.run_pod_sandbox(&sandbox).await?;
+        Ok(())
+    }
+
+    /// Stops the pods of a manifest that has changed while the agent was stopped. The search for orphans would be too late, and needs the
+    /// API server, which may be reachable only through this pod.
+    async fn stop_old_versions(&self, pod: &Pod) -> Result<(), Failure> {
+        let runtime = self.shared.runtime.as_ref();
+        let is_old_version = |other: &SandboxStatus| {
+            (&*other.namespace, &*other.name) == key(pod)
+                && is_static_uid(&other.uid)
+                && self.shared.roster.get(&other.uid).is_none()
+        };
+        for old in AllSandboxes::read(runtime).await?.list.iter().filter(|one| one.ready && is_old_version(one)) {
+            let observed = Observed::read(runtime, &old.uid).await?;
+            try_join_all(observed.running().map(|one| runtime.stop_container(&one.id, grace(pod, None)))).await?;
+            runtime.stop_pod_sandbox(&old.id).await?;
+            self.shared.release_addresses(&old.uid);
+        }
         Ok(())
     }
 
