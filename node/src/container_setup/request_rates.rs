@@ -1,7 +1,7 @@
 //! Limits the rate at which the pods of one namespace make the agent read ConfigMaps and Secrets.
 //!
 //! The agent has no cache of them, and a pod that cannot start reads them again every few seconds. These requests have the identity of the
-//! node, so the API server cannot tell them from those for other namespaces.
+//! node, so the API server cannot distinguish the namespaces that cause them.
 
 use crate::locks::Locks;
 use parking_lot::Mutex;
