@@ -43,11 +43,10 @@ async fn handle(listener: &Listener, stream: TcpStream, client: IpAddr) -> io::R
     if let Origin::HealthCheck { service, local_endpoints } = origin {
         return timeout(STEP_MAX, report_health(stream, &service, local_endpoints)).await?;
     }
+    // A client that reaches no backend must not get an empty response.
+    node_sockets::reset_on_close(&stream)?;
     let backend = listener.balancer.lock().select(client, Instant::now());
-    let Some(backend) = backend else {
-        // Resets the connection.
-        return Ok(rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?);
-    };
+    let Some(backend) = backend else { return Ok(()) };
     daemon::descriptors::check_available()?;
     let backend = timeout(STEP_MAX, TcpStream::connect(backend)).await??;
     backend.set_nodelay(true)?;
@@ -79,7 +78,8 @@ async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> 
         to_client.shutdown().await?;
         unless_gone(to_client.as_ref(), &progress, uploaded.cancelled()).await
     };
-    tokio::try_join!(upload, download).map(drop)
+    // The download comes first, because a backend can respond and then reset the upload.
+    tokio::try_join!(biased; download, upload).map(drop)
 }
 
 /// Waits for `work`. Fails if the connection of the client has ended, and its upload has then made no `progress` for a [`CHECK_PERIOD`].
