@@ -152,7 +152,7 @@ impl ContainerSetup {
         let links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
         let from_files = env_files::read(&self.settings.root, pod, container).await.map_err(ConfigError::Config)?;
         let wanted = environment::references(container);
-        self.rates.wait(namespace, wanted.len()).await;
+        self.rates.wait(namespace, sources::requests_for(&wanted)).await;
         let fetched = async {
             let sources = self.fetcher.fetch_for_variables(namespace, &wanted).await?;
             Ok::<_, ConfigError>((sources, self.fetcher.services(namespace, links).await?))

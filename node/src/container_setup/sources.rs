@@ -257,6 +257,11 @@ impl Fetcher {
     }
 }
 
+/// The number of requests that fetching these objects takes. Too many objects are rejected without one.
+pub(super) fn requests_for(wanted: &BTreeSet<(Kind, String)>) -> usize {
+    if wanted.len() > OBJECTS_MAX { 0 } else { wanted.len() }
+}
+
 async fn list_services(client: Client, slots: Arc<Slots>, namespace: String) -> Result<Vec<Service>, FetchError> {
     let _slot = slots.acquire(&namespace).await;
     let (mut found, mut ports) = (Vec::new(), 0);

@@ -12,7 +12,7 @@ mod removal;
 #[cfg(test)]
 mod tests;
 
-use super::sources::{FetchError, Kind, Sources};
+use super::sources::{FetchError, Kind, Sources, requests_for};
 use super::{ContainerSetup, fields};
 use crate::api_request::API_MAX;
 use crate::csi;
@@ -49,6 +49,8 @@ pub const REFRESH: Duration = Duration::from_secs(60);
 const ROOT_CA: &str = "kube-root-ca.crt";
 /// Time limit for reading it alone. It is short because an API server that hangs has already delayed the pod's containers.
 const ROOT_CA_MAX: Duration = Duration::from_secs(2);
+/// Claims that may fail before the further ones of a pod are skipped. A pod can name thousands that do not exist.
+const FAILED_CLAIMS_MAX: usize = 16;
 const EMPTY_DIR: &str = "empty-dir";
 const NFS: &str = "nfs";
 /// Folder of the image volumes. Beside each of them is a file `NAME.id` with the ID of its image.
@@ -232,8 +234,10 @@ impl ContainerSetup {
             fetched.map_err(no_response)?.map_err(fetch_failed)
         };
         let wanted = payload::references(pod);
-        self.rates.wait(namespace, wanted.len()).await;
-        let root_ca = wanted.get(&(Kind::ConfigMap, ROOT_CA.to_owned())).filter(|_| wanted.len() > 1).cloned();
+        let root_ca = wanted.get(&(Kind::ConfigMap, ROOT_CA.to_owned())).cloned();
+        // Nearly all pods need the root CA, and their new tokens are written only after it is read.
+        self.rates.wait(namespace, requests_for(&wanted).saturating_sub(usize::from(root_ca.is_some()))).await;
+        let root_ca = root_ca.filter(|_| wanted.len() > 1);
         match (fetch(wanted, API_MAX).await, root_ca) {
             (Err(error), Some(root_ca)) => {
                 errors.insert(0, error);
@@ -255,12 +259,18 @@ impl ContainerSetup {
         let mut first_error: Option<String> = None;
         // Thousands of volumes can name the same claim.
         let mut fetched = BTreeMap::new();
+        let mut failures = 0;
         for claim in wanted {
+            if failures == FAILED_CLAIMS_MAX {
+                break;
+            }
             let name = claim.volume.to_owned();
             let found = match fetched.entry((claim.claim.clone(), claim.is_ephemeral)) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
-                    entry.insert(claims::fetch(self.client(), &self.options().node_name, pod, &claim).await)
+                    let found = claims::fetch(self.client(), &self.options().node_name, pod, &claim).await;
+                    failures += usize::from(found.is_err());
+                    entry.insert(found)
                 }
             };
             match found.clone().and_then(|found| check_usable(root, pod, &name, &found).map(|()| found)) {

@@ -486,3 +486,31 @@ async fn the_token_is_written_although_the_objects_of_other_volumes_are_too_long
     assert_eq!((token.ok().as_deref(), is_emptied), (Some("t"), false));
     assert!(error.contains("are longer than"), "{error}");
 }
+
+#[tokio::test]
+async fn thousands_of_missing_claims_cause_few_requests() {
+    let (root, api) = (tempfile::tempdir().unwrap(), FakeApi::new([]));
+    let (options, real) = testing::options(root.path());
+    let setup = ContainerSetup::new(api.client(), Arc::new(options), real);
+    let volume =
+        |number: u32| json!({"name": number.to_string(), "persistentVolumeClaim": {"claimName": number.to_string()}});
+    let pod = pod((0..2000).map(volume).collect(), json!([]));
+    let (_, error) = setup.fetch_claims(&pod, claims_of_pod(&pod).collect()).await;
+    let reads = api.reads();
+    assert!(error.is_some() && reads < 100, "{reads}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_needs_only_the_root_ca_does_not_wait_for_the_reads_of_others() {
+    let root = tempfile::tempdir().unwrap();
+    let (options, real) = testing::options(root.path());
+    let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+    setup.rates.wait("n", 2000).await;
+    let began = tokio::time::Instant::now();
+    // The second pod is rejected without a request.
+    for names in [vec!["kube-root-ca.crt".to_owned()], (0..2000).map(|number| number.to_string()).collect()] {
+        let volumes = names.iter().map(|name| json!({"name": name, "configMap": {"name": name}})).collect();
+        let _ = setup.fetch_sources(&pod(volumes, json!([])), &mut Vec::new()).await;
+        assert_eq!(began.elapsed(), Duration::ZERO, "{}", names.len());
+    }
+}
