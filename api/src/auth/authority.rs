@@ -125,7 +125,8 @@ impl Authority {
         self.sign(body)
     }
 
-    /// Replaces the issuer of a certificate (DER) that this key has signed with the exact name of the authority. Returns PEM.
+    /// Sets the issuer of a certificate (DER) to this authority's exact name, and signs it again. Returns PEM. The old signature is not
+    /// checked, so pass only certificates that this key has signed.
     ///
     /// # Errors
     /// The certificate is malformed.

@@ -97,7 +97,7 @@ pub(super) fn plan(observed: &Observed<'_>) -> Plan {
         plan.action = if end.is_success && has_next_round {
             Action::Remove(pods)
         } else if end.is_success && true_condition(&status, end.interim()).is_none() {
-            // If the condition then failed to be stored, the stopped pods could exceed the backoff limit.
+            // Store the condition first. If that write failed after the stop, the pods would count as failed and could exceed `backoffLimit`.
             Action::Nothing
         } else {
             Action::Stop(pods)

@@ -64,7 +64,8 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     let collection = Request::new(api.resource_url());
     let mut is_empty = true;
     match visit_first(client, &collection, 1, |_| is_empty = false).await {
-        // kube-controller-manager also accepts 404, which a CRD gives if its objects have just moved to another version.
+        // A kind that cannot be listed counts as empty. Unlike in kube-controller-manager, 404 is an error: a CRD returns it if its
+        // objects have just moved to another version.
         Err(Error::Api(status)) if status.code == 405 => return Ok(()),
         outcome => drop(outcome?),
     }

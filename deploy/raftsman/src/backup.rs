@@ -155,7 +155,7 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
     directory.parent().filter(|parent| is_store && has_keys(parent)).map(Path::to_owned)
 }
 
-/// Fails if the new backup has a defect that the one in `file` does not have, or if that one cannot be read now.
+/// Fails if the new backup has a defect, and the one in `file` either lacks it or cannot be read. A damaged file may be replaced.
 pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
     for check in [check_no_alarm, check_complete, check_is_of_server, check_keys] {
