@@ -60,8 +60,8 @@ impl Registry {
         let mut attempts_left = if generated { GENERATED_NAME_ATTEMPTS_MAX } else { 1 };
         loop {
             attempts_left -= 1;
-            // Hooks write claims into the object that depend on its name, so each attempt starts from a copy without
-            // them. The hooks of custom kinds write none.
+            // The claims of hooks and the labels of a Job depend on the name, so each attempt starts from a copy without
+            // them. The hooks of custom kinds write no claims.
             let writes_claims = kind.strategy.hooks().is_some() && kind.custom().is_none();
             let unclaimed =
                 (attempts_left > 0 && (writes_claims || kind.strategy.copies_name())).then(|| object.clone());
@@ -111,7 +111,7 @@ impl Registry {
             request.mutate(object).await?;
             if let Some(labels) = labels.filter(|labels| object["metadata"]["labels"] == *labels) {
                 meta::metadata_mut(object).retain(|field, _| field != "labels");
-                // The labels stay as they were shown if a mutation has changed their source.
+                // `prepare_for_create` sets them again. If a mutation has changed the template, the old labels must stay instead.
                 if kind.strategy.late_default_labels(object) != Some(&labels) {
                     meta::metadata_mut(object).insert("labels".into(), labels);
                 }

@@ -316,8 +316,8 @@ pub trait Strategy: Send + Sync {
     /// (`metadata.generation`).
     fn prepare_for_create(&self, _cx: &Cx<'_>, _object: &mut Value) {}
 
-    /// The default labels of a new object, if [`Self::prepare_for_create`] must set them because it adds to them. Mutating admission
-    /// sees them earlier.
+    /// Default labels that are set only in [`Self::prepare_for_create`], such as those that a Job inherits from its template.
+    /// The registry adds them temporarily, so that mutating admission sees them.
     fn late_default_labels<'a>(&self, _object: &'a Value) -> Option<&'a Value> {
         None
     }

@@ -31,8 +31,8 @@ use crate::config::ConnectionLimits;
 
 /// Flow-control window of one connection: bytes that a client may send before the server has read them.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// Limit of h2 for the overhead of unread frames, at up to 256 bytes each. More than about 32,000 renewals of leases that wait for a
-/// leader end their connection with all its watches; with the default, 2,000 would. Each frame can keep a read buffer of h2.
+/// Limit of h2 for the overhead of unread frames, at up to 256 bytes each. Above it, h2 closes the connection with all its watches.
+/// It allows about 32,000 waiting renewals of leases (the default: 2,000). Each frame can also keep a read buffer of h2 in memory.
 const FRAME_OVERHEAD_BYTES_MAX: usize = 8 << 20;
 /// The largest frame that a client may send; the default of HTTP/2.
 pub(super) const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 10;

@@ -57,7 +57,7 @@ async fn handle(listener: &Listener, stream: TcpStream, client: IpAddr) -> io::R
 
 /// Copies in both directions. `copy_bidirectional` would not notice the loss of a client after its FIN, or while the backend does not read.
 async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> {
-    // Until a side has got all of its input, it must not take a close for the end of that input. The relay can also be dropped.
+    // Each side gets a reset unless it has received all of its data. This is set first, because an eviction drops this future.
     node_sockets::reset_on_close(&client)?;
     node_sockets::reset_on_close(&backend)?;
     let close_normally = |stream: &TcpStream| rustix::net::sockopt::set_socket_linger(stream, None);
