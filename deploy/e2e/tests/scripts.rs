@@ -31,6 +31,12 @@ impl Programs {
         Ok(path)
     }
 
+    /// Creates the data directory as `up` leaves it after a start and a stop.
+    fn add_data_dir(&self) -> Result<()> {
+        fs::create_dir(self.path("data"))?;
+        Ok(fs::write(self.path("data/server.log"), "--- Monday deploy/up\n")?)
+    }
+
     /// The command for a script of `deploy/`, which stores its files in this folder.
     fn script(&self, name: &str) -> Command {
         let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name));
@@ -113,6 +119,7 @@ fn down_does_not_delete_files_of_mounted_directories() -> Result<()> {
         return Ok(());
     }
     let programs = Programs::new()?;
+    programs.add_data_dir()?;
     let (disk, mounted) = (programs.path("disk"), programs.path("data/my backups"));
     fs::create_dir_all(&disk)?;
     fs::create_dir_all(&mounted)?;
@@ -134,6 +141,7 @@ fn down_continues_after_a_failed_unmount_and_keeps_the_mounts_of_the_machine() -
         return Ok(());
     }
     let programs = Programs::new()?;
+    programs.add_data_dir()?;
     programs.add("ip", "exit 1")?;
     programs.add("umount", r#"case "$*" in */node/a) exit 1 ;; esac; exec /bin/umount "$@""#)?;
     let shell = |lines: &str| Command::new("sh").current_dir(programs.path("")).args(["-ec", lines]).status();
@@ -145,6 +153,79 @@ fn down_continues_after_a_failed_unmount_and_keeps_the_mounts_of_the_machine() -
     let found = shell("mountpoint -q source/disk && ! mountpoint -q data/node/b")?;
     shell("umount -lq data/node/a data/node/b source")?;
     ensure!(found.success(), "wrong mounts are left: {}", text(&output));
+    Ok(())
+}
+
+#[test]
+fn down_removes_no_directory_that_up_has_not_used() -> Result<()> {
+    let programs = Programs::new()?;
+    fs::create_dir_all(programs.path("data/photos"))?;
+    let output = programs.script("down").arg("--wipe").output()?;
+    ensure!(programs.path("data/photos").exists(), "the directory was removed");
+    ensure!(!output.status.success() && text(&output).contains("deploy/up has not used"), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
+fn down_keeps_the_data_of_a_server_that_up_has_not_started() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add_data_dir()?;
+    fs::create_dir(programs.path("data/store"))?;
+    let lock = fs::File::create(programs.path("data/store/lock"))?;
+    lock.lock()?;
+    let output = programs.script("down").arg("--wipe").output()?;
+    ensure!(programs.path("data/store/lock").exists(), "the data was removed");
+    ensure!(!output.status.success() && text(&output).contains("stop it first"), "{}", text(&output));
+    Ok(())
+}
+
+/// Runs `down` beside the shims and containers of two clusters. The directory of the other cluster ends with the path of ours.
+const DOWN_BESIDE_SIMILAR_PATH: &str = r#"cp /bin/busybox containerd-shim
+start() {
+    mkdir -p "$1"/node/containerd/{image,upper,work,root}
+    cp /bin/busybox "$1/node/containerd/image/"
+    (exec -a sh ./containerd-shim -c 'echo; read line' "$1/node/containerd/socket") <in >out &
+    read -r <&4
+    for source in '--bind image' '-t overlay -o "lowerdir=$PWD/image,upperdir=$PWD/upper,workdir=$PWD/work" none'; do
+        (
+            cd "$1/node/containerd"
+            exec unshare --mount sh -ec "mount $source root; exec chroot root /busybox sh -c 'echo; read line'"
+        ) <in >out &
+        read -r -t 60 <&4
+    done
+}
+mkfifo in out
+exec 3<>in 4<>out
+trap 'kill $(jobs -p)' EXIT
+mkdir other
+mount -t tmpfs -o mode=700 none other
+mount -t tmpfs -o mode=700 none data
+"$BASH" -c '. "$0/../lib.sh"; log_start data' "$1"
+start "$PWD/other$PWD/data"
+others=$(jobs -p)
+start "$PWD/data"
+ours=$(jobs -p | tail -n 3)
+"$1/../down" --data-dir data
+for pid in $ours; do timeout 60 tail --pid "$pid" -f /dev/null; done
+for pid in $others; do grep '^State:.S' "/proc/$pid/status"; done
+"#;
+
+#[test]
+fn down_kills_only_the_containers_of_its_own_directory() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add_data_dir()?;
+    programs.run_isolated(DOWN_BESIDE_SIMILAR_PATH)
+}
+
+#[test]
+fn pip_is_not_imported_from_the_current_directory() -> Result<()> {
+    let programs = Programs::new()?;
+    fs::write(programs.path("pip.py"), "open('imported', 'w')")?;
+    let lines = r#". "$0/../lib.sh"; need_packages() { :; }; fetch_from_pypi kubectl 1.37 kubectl || true"#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", lines, env!("CARGO_MANIFEST_DIR")]).current_dir(programs.path("")).env("PIP_NO_INDEX", "1");
+    let output = bash.output()?;
+    ensure!(text(&output).contains("fetching kubectl") && !programs.path("imported").exists(), "{}", text(&output));
     Ok(())
 }
 
@@ -173,7 +254,8 @@ fn a_server_without_its_command_line_has_not_ended_yet() -> Result<()> {
 #[test]
 fn down_retries_the_cleanup_of_a_node_with_any_runtime_until_it_succeeds() -> Result<()> {
     let programs = Programs::new()?;
-    fs::create_dir_all(programs.path("data/node"))?;
+    programs.add_data_dir()?;
+    fs::create_dir(programs.path("data/node"))?;
     std::os::unix::fs::symlink(programs.path("bin/raftsman"), programs.path("data/up.binary"))?;
     let down = || programs.script("down").output().map(|output| text(&output));
     ensure!(down()?.contains("raftsman stop-containers"), "the missing program is not reported");
@@ -200,6 +282,7 @@ test -e called
 #[test]
 fn down_of_a_sandbox_never_changes_the_network_of_the_machine() -> Result<()> {
     let programs = Programs::new()?;
+    programs.add_data_dir()?;
     programs.add("raftsman", "touch called; ip link delete raftsman0")?;
     programs.run_isolated(DOWN_WITHOUT_SANDBOX)
 }
@@ -295,7 +378,9 @@ if (nft list tables; ip link) | grep raftsman; then exit 1; fi
 
 #[test]
 fn down_keeps_the_network_of_another_running_node() -> Result<()> {
-    Programs::new()?.run_isolated(DOWN_BESIDE_ANOTHER_NODE)
+    let programs = Programs::new()?;
+    programs.add_data_dir()?;
+    programs.run_isolated(DOWN_BESIDE_ANOTHER_NODE)
 }
 
 #[test]
@@ -309,7 +394,12 @@ fn up_and_down_reject_a_shared_directory_and_those_of_other_users_in_it() -> Res
     fs::create_dir_all(&foreign)?;
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o1777))?;
     std::os::unix::fs::chown(&foreign, Some(54_321), None)?;
-    for (data_dir, error) in [(&foreign, "belongs to the user 54321"), (&shared, "is shared by all users")] {
+    // Neither the first link nor the final directory is in the shared one.
+    let link = programs.path("link");
+    std::os::unix::fs::symlink("tmp/demo/link", &link)?;
+    std::os::unix::fs::symlink(programs.path("bin"), foreign.join("link"))?;
+    let of_other_user = "belongs to the user 54321";
+    for (data_dir, error) in [(&foreign, of_other_user), (&link, of_other_user), (&shared, "is shared by all users")] {
         for script in ["up", "down"] {
             let mut command = programs.script(script);
             let output = command.env("RAFTSMAN_BINARY", &server).env("RAFTSMAN_DATA_DIR", data_dir).output()?;

@@ -56,6 +56,21 @@ pub(crate) fn check_owner(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Applies [`check_owner`] to the targets of all links in an existing path, and to those of their links.
+fn check_owner_of_links(path: &Path) -> Result<()> {
+    let failed = || format!("cannot read {}", path.display());
+    // Fails for a loop of links, which would make this recursion endless.
+    fs::metadata(path).with_context(failed)?;
+    let absolute: PathBuf = std::path::absolute(path).with_context(failed)?.components().collect();
+    for (entry, parent) in absolute.ancestors().zip(absolute.ancestors().skip(1)) {
+        if let Ok(target) = fs::read_link(entry).map(|target| parent.join(target)) {
+            check_owner(&target)?;
+            check_owner_of_links(&target)?;
+        }
+    }
+    Ok(())
+}
+
 /// As [`check_owner`], for a data directory that the caller does not create. It may be missing, unless another user could create it
 /// after the check.
 pub(crate) fn check_data_dir(path: &Path) -> Result<()> {
@@ -63,7 +78,7 @@ pub(crate) fn check_data_dir(path: &Path) -> Result<()> {
     let absolute: PathBuf = std::path::absolute(path).with_context(failed)?.components().collect();
     let present = absolute.ancestors().find(|entry| entry.symlink_metadata().is_ok()).with_context(failed)?;
     check_owner(present)?;
-    check_owner(&fs::canonicalize(present).with_context(failed)?)?;
+    check_owner_of_links(present)?;
     let mode = fs::metadata(present).with_context(failed)?.mode() & 0o7777;
     if present != absolute.as_path() && mode & WRITABLE_BY_ALL != 0 {
         bail!("{} does not exist", path.display());
@@ -78,6 +93,7 @@ pub(crate) fn check_data_dir(path: &Path) -> Result<()> {
 /// The directory belongs to all users, as `/tmp` does; or as for [`create_private_folder`].
 pub(crate) fn claim_data_dir(path: &Path) -> Result<()> {
     create_private_folder(path)?;
+    check_owner_of_links(path)?;
     let permissions = fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.permissions();
     let mode = permissions.mode() & 0o7777;
     check_not_shared(path, mode)?;

@@ -43,6 +43,8 @@ fn a_directory_that_another_user_has_prepared_in_a_shared_one_is_not_used() {
         std::fs::create_dir_all(path(name)).expect("a folder");
     }
     symlink("own", path("link")).expect("a link");
+    symlink("foreign/away", path("own-link")).expect("a link");
+    symlink(path("own"), path("foreign/away")).expect("a link");
     for name in ["foreign", ".restored", "link", "own/of-caller"] {
         lchown(path(name), Some(54_321), None).expect("an owner");
     }
@@ -50,7 +52,8 @@ fn a_directory_that_another_user_has_prepared_in_a_shared_one_is_not_used() {
         std::fs::write(path(name), "secure-port = 1").expect("settings");
     }
     let joined = Settings { data_dir: Some(path("foreign")), ..Settings::default() };
-    let claimed = ["foreign", "foreign/below", "link/"].map(|name| crate::files::claim_data_dir(&path(name)));
+    let claimed =
+        ["foreign", "foreign/below", "link/", "own-link"].map(|name| crate::files::claim_data_dir(&path(name)));
     let read = [
         super::read_settings(&path("config.toml")).map(drop),
         crate::join::client::join(joined, Settings::default()).map(drop),
