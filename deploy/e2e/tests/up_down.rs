@@ -116,6 +116,12 @@ fn down_stops_everything_and_up_works_again_afterwards() -> Result<()> {
     machine.deploy("down", &[])?;
     let back = machine.deploy("up", &["--sandbox"])?;
     ensure!(back.contains(page), "{back}");
+    let mut kubectl = Command::new("nsenter");
+    kubectl.arg(format!("--net=/run/netns/{}", machine.namespace)).arg(binary::kubectl("newest")?);
+    kubectl.args(["set", "image", "deployment/hello", "web=of-user"]);
+    ensure!(kubectl.env("KUBECONFIG", machine.data().join("admin.kubeconfig")).output()?.status.success(), "kubectl");
+    let of_user = machine.deploy("up", &["--sandbox"])?;
+    ensure!(of_user.contains("it is left unchanged"), "{of_user}");
     machine.deploy("down", &["--wipe"])?;
     ensure!(machine.left().is_empty() && !machine.data().exists(), "{:#?}", machine.left());
     Ok(())

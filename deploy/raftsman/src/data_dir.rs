@@ -26,14 +26,19 @@ pub(crate) fn resolve_or(flag: Option<&Path>, default: impl FnOnce() -> PathBuf)
 
 /// The data directory of the systemd service.
 pub(crate) fn of_service() -> PathBuf {
-    Settings::read(Path::new(SERVICE_FILE)).unwrap_or_default().data_dir()
+    configured(Path::new(SERVICE_FILE)).unwrap_or_else(|| Settings::default().data_dir())
 }
 
 /// The data directory of the agent's systemd service.
 pub(crate) fn of_agent_service() -> PathBuf {
-    let text = std::fs::read_to_string(AGENT_SERVICE_FILE).unwrap_or_default();
-    let settings = text.parse::<toml::Table>().unwrap_or_default();
-    PathBuf::from(settings.get("data-dir").and_then(toml::Value::as_str).unwrap_or(crate::agent::DATA_DIR))
+    configured(Path::new(AGENT_SERVICE_FILE)).unwrap_or_else(|| crate::agent::DATA_DIR.into())
+}
+
+/// The `data-dir` of a configuration file. Errors in other lines are ignored: the default could be the directory of another cluster.
+fn configured(file: &Path) -> Option<PathBuf> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let of = |text: &str| Some(text.parse::<toml::Table>().ok()?.get("data-dir")?.as_str()?.into());
+    of(&text).or_else(|| text.lines().find_map(of))
 }
 
 /// The data directories of the systemd service and of `deploy/up`, or the one in `RAFTSMAN_DATA_DIR`. Not empty.
@@ -67,5 +72,14 @@ mod tests {
         assert_eq!(in_use(&directories), directories[1]);
         let _listener = local_socket::bind(&directories[2], status::SOCKET, 0o600).unwrap();
         assert_eq!(in_use(&directories), directories[2]);
+    }
+
+    #[test]
+    fn an_error_in_another_line_does_not_hide_the_configured_directory() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for other in ["", "unknown = 1", "name = 'unfinished"] {
+            std::fs::write(&file, format!("{other}\ndata-dir = '/srv/a'\n")).unwrap();
+            assert_eq!(configured(file.path()), Some("/srv/a".into()), "{other}");
+        }
     }
 }

@@ -16,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 const MANIFEST: &str = include_str!("../../manifests/hello.yaml");
+/// The image of the manifest, without its tag.
+const IMAGE_PREFIX: &str = "raftsman.local/pause:";
 /// The label of the Deployment's pods.
 const SELECTOR: &str = "app=hello";
 /// The label of simulated nodes.
@@ -55,11 +57,18 @@ async fn demonstrate(arguments: &Arguments) -> Result<()> {
     .await?;
     let wanted: Deployment = serde_saphyr::from_str(MANIFEST)?;
     let name = wanted.name_any();
-    if deployments.get_opt(&name).await?.is_none() {
-        deployments.create(&PostParams::default(), &wanted).await?;
-    } else {
-        deployments.patch(&name, &PatchParams::default(), &Patch::Merge(&wanted)).await?;
-    }
+    match deployments.get_opt(&name).await? {
+        None => deployments.create(&PostParams::default(), &wanted).await?,
+        Some(found) if is_demo(&found) => {
+            deployments.patch(&name, &PatchParams::default(), &Patch::Merge(&wanted)).await?
+        }
+        Some(_) => {
+            println!(
+                "deployment.apps/{name} exists with other images; it is left unchanged, and the demo does not run"
+            );
+            return Ok(());
+        }
+    };
     wait(deadline, "the Deployment is not available", async || {
         Ok(is_available(&deployments.get(&name).await?).then_some(()))
     })
@@ -102,9 +111,15 @@ async fn wait<T>(deadline: Instant, what: &str, check: impl AsyncFn() -> Result<
     }
 }
 
-pub(crate) fn is_ready(node: &Node) -> bool {
+fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// False for the Deployment of a user that has the same name.
+fn is_demo(deployment: &Deployment) -> bool {
+    let mut containers = deployment.spec.template.spec.iter().flat_map(|spec| &spec.containers);
+    containers.all(|container| container.image.as_deref().is_some_and(|image| image.starts_with(IMAGE_PREFIX)))
 }
 
 fn is_available(deployment: &Deployment) -> bool {

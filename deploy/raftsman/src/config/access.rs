@@ -78,7 +78,14 @@ fn oidc(settings: &Settings) -> Result<Option<Value>> {
         settings.oidc_issuer_url.is_some() == settings.oidc_client_id.is_some(),
         "--oidc-issuer-url and --oidc-client-id need each other"
     );
-    let Some(url) = &settings.oidc_issuer_url else { return Ok(None) };
+    let Some(url) = &settings.oidc_issuer_url else {
+        let Settings { oidc_username_claim, oidc_username_prefix, oidc_groups_claim, oidc_groups_prefix, .. } =
+            settings;
+        let claims = [oidc_username_claim, oidc_username_prefix, oidc_groups_claim, oidc_groups_prefix];
+        let is_unused = settings.oidc_ca_file.is_none() && claims.into_iter().all(Option::is_none);
+        ensure!(is_unused, "the other flags --oidc-* have no effect without --oidc-issuer-url");
+        return Ok(None);
+    };
     let ca = settings
         .oidc_ca_file
         .as_ref()
@@ -120,5 +127,13 @@ mod tests {
         };
         assert_eq!(oidc(&settings).unwrap_err().to_string(), "--oidc-ca-file is empty");
         assert!(oidc(&Settings { oidc_ca_file: None, ..settings }).unwrap().is_some());
+    }
+
+    #[test]
+    fn oidc_settings_without_an_issuer_are_rejected() {
+        for name in ["ca-file", "username-claim", "username-prefix", "groups-claim", "groups-prefix"] {
+            let error = oidc(&toml::from_str(&format!("oidc-{name} = 'a'")).unwrap()).expect_err(name);
+            assert!(error.to_string().ends_with("without --oidc-issuer-url"), "{error}");
+        }
     }
 }

@@ -64,8 +64,16 @@ async fn overlapping_node(nodes: &Api<Node>, own: &str, ranges: &[IpNet]) -> kub
         return Ok(None);
     }
     let overlaps = |other: &IpNet| ranges.iter().any(|range| range.contains(other) || other.contains(range));
-    let mut all = nodes.list(&ListParams::default()).await?.into_iter();
-    Ok(all.find(|node| node_ipam::ranges(node).iter().any(overlaps)).and_then(|node| node.metadata.name))
+    let request = kube::core::Request::new(nodes.resource_url()).list(&ListParams::default());
+    let mut found = None;
+    let check = |node: Node| {
+        if found.is_none() && node_ipam::ranges(&node).iter().any(overlaps) {
+            found = node.metadata.name;
+        }
+    };
+    api_client::lists::for_each(&nodes.clone().into_client(), request.map_err(kube::Error::BuildRequest)?, check)
+        .await?;
+    Ok(found)
 }
 
 fn has_ipam_controller(config: &Config) -> bool {

@@ -4,14 +4,14 @@
 use super::clients;
 use crate::config::Config;
 use crate::status::{Member, Objects, Report, SOCKET};
-use crate::{demo, local_socket, version};
+use crate::{local_socket, version};
 use api::auth::UserInfo;
 use api::server::Handle;
 use daemon::{OnError, Supervisor, TaskKind};
 use futures::future::OptionFuture;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::Client;
 use kube::api::ListParams;
-use kube::{Api, Client};
+use serde::Deserialize;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -120,34 +120,70 @@ async fn checks(client: &Client) -> (bool, Vec<String>) {
     }
 }
 
+/// The fields of a node or pod that a report needs. A whole pod of a tenant can take 30 MB when it is decoded.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Object {
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    phase: String,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+}
+
 async fn objects(client: &Client) -> kube::Result<Objects> {
     let mut objects = Objects::default();
-    for_each(&Api::<Node>::all(client.clone()), |node| {
+    for_each_status(client, "/api/v1/nodes", |status| {
         objects.nodes += 1;
-        objects.nodes_ready += usize::from(demo::is_ready(node));
+        objects.nodes_ready +=
+            usize::from(status.conditions.iter().any(|one| one.r#type == "Ready" && one.status == "True"));
     })
     .await?;
-    for_each(&Api::<Pod>::all(client.clone()), |pod| {
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    for_each_status(client, "/api/v1/pods", |status| {
         objects.pods += 1;
-        objects.pods_running += usize::from(phase == Some("Running"));
+        objects.pods_running += usize::from(status.phase == "Running");
     })
     .await?;
     Ok(objects)
 }
 
-/// Reads all objects of a kind, a page at a time.
-async fn for_each<K>(api: &Api<K>, mut visit: impl FnMut(&K)) -> kube::Result<()>
-where
-    K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
-{
+/// Reads the statuses of all objects of a collection, one at a time.
+async fn for_each_status(client: &Client, path: &str, mut visit: impl FnMut(Status)) -> kube::Result<()> {
     let mut page = ListParams::default().limit(PAGE_OBJECTS);
     loop {
-        let list = api.list(&page).await?;
-        list.items.iter().for_each(&mut visit);
-        match list.metadata.continue_ {
+        let request = kube::core::Request::new(path).list(&page).map_err(kube::Error::BuildRequest)?;
+        let list = api_client::lists::for_each(client, request, |object: Object| visit(object.status)).await?;
+        match list.continue_ {
             Some(token) if !token.is_empty() => page = page.continue_token(&token),
             _ => return Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn only_the_status_of_objects_is_decoded() {
+        let respond = async |_: http::Request<kube::client::Body>| {
+            // No pod or node with this spec could be decoded.
+            let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+            let list = json!({"metadata": {}, "items": [{"spec": 1, "status": status}, {"spec": 1}]});
+            Ok::<_, Infallible>(http::Response::new(kube::client::Body::from(list.to_string().into_bytes())))
+        };
+        let found = objects(&Client::new(tower::service_fn(respond), "default")).await.unwrap();
+        assert_eq!([found.nodes, found.nodes_ready, found.pods, found.pods_running], [2, 1, 2, 1]);
     }
 }
