@@ -18,8 +18,8 @@ use crate::raft::Replica;
 use crate::watch;
 
 /// The version in [`pb::StatusResponse::version`], from which clients detect features: the first release of etcd whose
-/// progress notifications never overtake events, so clients request them. Clients do not use features that etcd added later
-/// (RangeStream in 3.7).
+/// progress notifications never overtake events, so clients request them. kube-apiserver 1.37 uses RangeStream (etcd 3.7)
+/// regardless of this version.
 pub const COMPATIBLE_VERSION: &str = "3.5.13";
 /// Version of the schema of etcd's database, as etcd shows it. No other value suits all releases: see `backup/FORMAT.md`.
 pub(crate) const STORAGE_VERSION: &str = "3.5.0";

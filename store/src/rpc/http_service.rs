@@ -16,9 +16,10 @@ use super::call_metrics::GRPC_STATUS;
 use super::connection::Service;
 use super::dispatch::Dispatch;
 use super::exchange::Exchange;
-use super::headers::{GRPC_TIMEOUT, deadline, is_grpc};
+use super::headers::{GRPC_TIMEOUT, REQUIRE_LEADER, deadline, is_grpc};
 use super::key_calls::KeyCall;
 use super::pages::{misdirected, page};
+use super::services::check_leader;
 use super::status::{deadline_exceeded, too_large};
 use crate::local_store::LocalStore;
 use crate::metrics::NetworkMetrics;
@@ -47,11 +48,14 @@ impl HttpService {
         let counted = self.store.metrics().calls().begin(uri.path());
         // Counted from here, so that it passes before the deadline of the gRPC library, which responds with another code.
         let deadline = request.headers().get(GRPC_TIMEOUT).and_then(deadline);
-        let reply = self.dispatch.as_ref().and_then(|dispatch| dispatch.call(request));
+        let leader =
+            check_leader(&self.store, request.headers().get(REQUIRE_LEADER).is_some_and(|value| value == "true"));
+        let reply = leader.map(|()| self.dispatch.as_ref().and_then(|dispatch| dispatch.call(request)));
         async move {
             let reply = match reply {
-                Some(reply) => with_deadline(deadline, reply).await,
-                None => Status::unimplemented("").into_http(),
+                Ok(Some(reply)) => with_deadline(deadline, reply).await,
+                Ok(None) => Status::unimplemented("").into_http(),
+                Err(status) => status.into_http(),
             };
             let reply = with_message_of_go(reply, &uri);
             match counted {

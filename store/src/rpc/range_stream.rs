@@ -34,11 +34,10 @@ struct Rest {
     suspensions: u64,
 }
 
-/// Rejects ranges that etcd does not stream either.
+/// Rejects ranges that etcd does not stream either, and all other sort targets than the key: each chunk would be sorted separately.
 pub(super) fn check(request: &pb::RangeRequest) -> Result<(), Status> {
     store_mvcc::check::range(request).map_err(|error| status(error.into()))?;
-    let by_key = request.sort_target() == SortTarget::Key && request.sort_order() == SortOrder::Ascend;
-    if request.sort_order() != SortOrder::None && !by_key {
+    if request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
     let filters =

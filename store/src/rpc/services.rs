@@ -28,13 +28,6 @@ pub(super) struct Services {
 
 pub(super) type GrpcResult<T> = Result<Response<T>, Status>;
 
-impl Services {
-    /// Fails if the client requires a leader and there is none.
-    pub(super) fn check_leader<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        check_leader(&self.store, requires_leader(request))
-    }
-}
-
 /// Fails if a leader is required and there is none.
 pub(super) fn check_leader(store: &LocalStore, is_required: bool) -> Result<(), Status> {
     if is_required && store.replica().term_and_leader().1 == 0 {
@@ -53,7 +46,6 @@ impl kv_server::Kv for Services {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
     async fn range_stream(&self, request: Request<pb::RangeRequest>) -> GrpcResult<Self::RangeStreamStream> {
-        self.check_leader(&request)?;
         let request = request.into_inner();
         range_stream::check(&request)?;
         let chunks = range_stream::chunks(Arc::clone(&self.store), request).await?;
@@ -61,27 +53,22 @@ impl kv_server::Kv for Services {
     }
 
     async fn range(&self, request: Request<pb::RangeRequest>) -> GrpcResult<pb::RangeResponse> {
-        self.check_leader(&request)?;
         self.store.range(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> GrpcResult<pb::PutResponse> {
-        self.check_leader(&request)?;
         self.store.put(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 
     async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> GrpcResult<pb::DeleteRangeResponse> {
-        self.check_leader(&request)?;
         self.store.delete_range(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> GrpcResult<pb::TxnResponse> {
-        self.check_leader(&request)?;
         self.store.txn(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 
     async fn compact(&self, request: Request<pb::CompactionRequest>) -> GrpcResult<pb::CompactionResponse> {
-        self.check_leader(&request)?;
         self.store.compact(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 }
@@ -91,12 +78,10 @@ impl lease_server::Lease for Services {
     type LeaseKeepAliveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
     async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> GrpcResult<pb::LeaseGrantResponse> {
-        self.check_leader(&request)?;
         self.store.lease_grant(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 
     async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> GrpcResult<pb::LeaseRevokeResponse> {
-        self.check_leader(&request)?;
         self.store.lease_revoke(request.into_inner()).await.map(Response::new).map_err(proposal_status)
     }
 
@@ -104,7 +89,6 @@ impl lease_server::Lease for Services {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> GrpcResult<Self::LeaseKeepAliveStream> {
-        self.check_leader(&request)?;
         let lost = requires_leader(&request).then(|| self.store.replica().leadership().leader_lost());
         let store = Arc::clone(&self.store);
         let replies = request.into_inner().map(move |request| {
@@ -122,12 +106,10 @@ impl lease_server::Lease for Services {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> GrpcResult<pb::LeaseTimeToLiveResponse> {
-        self.check_leader(&request)?;
         self.store.lease_time_to_live(request.into_inner()).await.map(Response::new).map_err(status)
     }
 
     async fn lease_leases(&self, request: Request<pb::LeaseLeasesRequest>) -> GrpcResult<pb::LeaseLeasesResponse> {
-        self.check_leader(&request)?;
         self.store.lease_leases(request.into_inner()).await.map(Response::new).map_err(status)
     }
 }

@@ -38,7 +38,6 @@ impl watch_server::Watch for Services {
     type WatchStream = Responses;
 
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Responses>, Status> {
-        self.check_leader(&request)?;
         self.store.check_serving().map_err(status)?;
         let require_leader = requires_leader(&request);
         let session = Session {

@@ -28,10 +28,21 @@ where
     Q: prost::Message + 'static,
     A: prost::Message + Default + 'static,
 {
+    unary_with_metadata(channel, path, tonic::Request::new(request)).await
+}
+
+pub(crate) async fn unary_with_metadata<Q, A>(
+    channel: &Channel,
+    path: &'static str,
+    request: tonic::Request<Q>,
+) -> Result<A, Status>
+where
+    Q: prost::Message + 'static,
+    A: prost::Message + Default + 'static,
+{
     let mut grpc = Grpc::new(channel.clone()).max_encoding_message_size(usize::MAX);
     grpc.ready().await.unwrap();
     let codec = ProstCodec::default();
-    let request = tonic::Request::new(request);
     grpc.unary(request, PathAndQuery::from_static(path), codec).await.map(tonic::Response::into_inner)
 }
 

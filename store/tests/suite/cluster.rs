@@ -304,6 +304,14 @@ async fn streams_that_require_a_leader_end_without_one_and_the_others_stay() {
     }
     let rejected = Watches::open(&channel, &[REQUIRES_LEADER]).await.err().expect("there is no leader");
     assert_eq!((rejected.code(), rejected.message()), (tonic::Code::Unavailable, "etcdserver: no leader"));
+    // Both requests are empty messages.
+    for path in ["/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Status"] {
+        let mut request = tonic::Request::new(());
+        request.metadata_mut().insert(REQUIRES_LEADER.0, REQUIRES_LEADER.1.parse().unwrap());
+        let rejected = unary_with_metadata::<(), ()>(&channel, path, request).await.expect_err(path);
+        assert_eq!(rejected.message(), "etcdserver: no leader");
+        unary::<(), ()>(&channel, path, ()).await.expect(path);
+    }
     cluster.net.heal();
     let leader = cluster.leader().await;
     let revision = put_at(&cluster.client(leader), "key", "1").await;

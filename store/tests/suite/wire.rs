@@ -269,6 +269,7 @@ async fn a_streamed_range_is_the_range_in_chunks() {
     }
     for (request, text) in [
         (pb::RangeRequest { sort_order: 2, ..all.clone() }, "RangeStream does not support custom sort orders"),
+        (pb::RangeRequest { sort_target: 3, ..all.clone() }, "RangeStream does not support custom sort orders"),
         (pb::RangeRequest { min_mod_revision: 3, ..all }, "RangeStream does not support revision filters"),
     ] {
         let rejected = server_stream::<_, pb::RangeStreamResponse>(&channel, PATH, request).await.unwrap_err();
