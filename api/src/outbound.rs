@@ -70,6 +70,9 @@ pub enum Error {
     Tls(std::io::Error),
     #[error("context deadline exceeded")]
     Timeout,
+    /// The call was not sent, because those before it took too long.
+    #[error("too many calls wait for this server")]
+    Busy,
     #[error(transparent)]
     Http(#[from] hyper::Error),
     #[error(transparent)]

@@ -325,12 +325,13 @@ fn identifier(text: &str) -> String {
 
 /// The addresses that the request came from, as its headers claim, and at last that of the connection.
 fn sources(headers: &HeaderMap, connection: IpAddr) -> Vec<IpAddr> {
-    let text = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
-    let forwarded = text("x-forwarded-for");
-    let addresses = forwarded.rsplit(',').filter_map(|part| part.trim().parse().ok());
+    let parse = |bytes: &[u8]| str::from_utf8(bytes).ok()?.trim().parse::<IpAddr>().ok();
+    let lines = headers.get_all("x-forwarded-for").into_iter().rev();
+    let addresses = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).filter_map(parse);
     let mut sources: Vec<IpAddr> = addresses.take(SOURCES_MAX).collect();
     sources.reverse();
-    sources.extend(text("x-real-ip").parse::<IpAddr>().ok().filter(|address| !sources.contains(address)));
+    let real = headers.get("x-real-ip").and_then(|value| parse(value.as_bytes()));
+    sources.extend(real.filter(|address| !sources.contains(address)));
     let connection = connection.to_canonical();
     if sources.last() != Some(&connection) {
         sources.push(connection);
@@ -412,5 +413,15 @@ mod tests {
         headers.insert("x-forwarded-for", ::http::HeaderValue::from_bytes(b"\xff, 192.0.2.1").unwrap());
         let proxy = IpAddr::from([127, 0, 0, 1]);
         assert_eq!(sources(&headers, proxy), [IpAddr::from([192, 0, 2, 1]), proxy]);
+    }
+
+    #[test]
+    fn a_line_of_the_client_does_not_hide_the_line_that_a_proxy_adds() {
+        let mut headers = HeaderMap::new();
+        for line in ["192.0.2.1, 192.0.2.2", "192.0.2.3"] {
+            headers.append("x-forwarded-for", ::http::HeaderValue::from_static(line));
+        }
+        let addresses = [1, 2, 3, 4].map(|last| IpAddr::from([192, 0, 2, last]));
+        assert_eq!(sources(&headers, addresses[3]), addresses);
     }
 }

@@ -157,12 +157,13 @@ impl<'v, 'a: 'v> Host<'v> for Activation<'a> {
 /// The value of `authorizer.requestResource`.
 fn own_access(view: &View<'_>) -> Access {
     let request = view.request;
+    let name = request.name(view.original);
     Access {
         group: request.requested.info.group.clone(),
         resource: request.requested.info.resource.clone(),
         subresource: request.subresource().to_owned(),
-        namespace: request.http.info.namespace().to_owned(),
-        name: request.name(view.original).to_owned(),
+        namespace: request.namespace_name(name).to_owned(),
+        name: name.to_owned(),
         ..Access::default()
     }
 }

@@ -3,7 +3,7 @@
 mod spec;
 
 use super::cache::Cache;
-use super::remote::{Remote, with_retries};
+use super::remote::{Remote, retry_time, with_retries};
 use super::{Expression, Files, Settings};
 use crate::auth::UserInfo;
 use crate::auth::authz::Attributes;
@@ -249,6 +249,10 @@ impl Webhook {
             // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
             // or the response: many webhooks echo the request.
             Err(error) if is_long || is_size_error(&error) => return Ok(Opinion::denial(error.to_string())),
+            // The same for a webhook that responds, but not to all who wait. An impersonator has many queues to fill.
+            Err(error @ Error::Busy) if Box::pin(self.check_health(responses)).await => {
+                return Ok(Opinion::denial(error.to_string()));
+            }
             Err(error) => return Err(error.to_string()),
         };
         let allows = if status["denied"] == true { Some(false) } else { (status["allowed"] == true).then_some(true) };
@@ -276,7 +280,7 @@ impl Webhook {
         };
         // With the policy Deny, the request is denied whatever the result.
         if !has_succeeded() && !self.denies_on_failure {
-            let _ = tokio::time::timeout(self.timeout.min(PROBE_WAIT_MAX), probe).await;
+            let _ = tokio::time::timeout(self.timeout_with_retries().min(PROBE_WAIT_MAX), probe).await;
         }
         has_succeeded()
     }
@@ -289,11 +293,19 @@ impl Webhook {
         self.cache.get(review)
     }
 
-    /// Sends a review. If a failure would skip the webhook, transient ones are retried within the timeout. Otherwise a denied user
-    /// could repeat a request until a single call fails.
+    /// Sends a review. If a failure would skip the webhook, transient ones are retried. Otherwise a denied user could repeat a
+    /// request until a single call fails.
     async fn call(&self, review: &str, turn: &Arc<OwnedSemaphorePermit>) -> Result<Value, Error> {
-        let attempt = |timeout| self.remote.review(review, timeout, Arc::clone(turn));
-        if self.denies_on_failure { attempt(self.timeout).await } else { with_retries(self.timeout, attempt).await }
+        let attempt = |remaining: Duration| self.remote.review(review, remaining.min(self.timeout), Arc::clone(turn));
+        match self.denies_on_failure {
+            true => attempt(self.timeout).await,
+            false => with_retries(self.timeout_with_retries(), attempt).await,
+        }
+    }
+
+    /// Time for all attempts of a call. A short timeout alone would leave none for a retry.
+    fn timeout_with_retries(&self) -> Duration {
+        (self.timeout + retry_time()).min(TIMEOUT_MAX)
     }
 }
 
@@ -313,6 +325,14 @@ fn is_size_error(error: &Error) -> bool {
 impl Webhook {
     pub(super) fn denying_on_failure(self) -> Self {
         Self { denies_on_failure: true, ..self }
+    }
+
+    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    pub(super) fn remote(&self) -> &Remote {
+        &self.remote
     }
 
     /// Takes all turns of a user in one of the two queues.

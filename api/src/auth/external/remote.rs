@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// A larger response rejects the token or denies the request.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -71,6 +71,12 @@ impl Remote {
         Self { client: Arc::new(client), calls, finisher: Finisher::default(), responses: Arc::default() }
     }
 
+    /// Takes all slots for calls.
+    #[cfg(test)]
+    pub(super) fn occupy(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.calls).try_acquire_many_owned(CALLS_MAX.try_into().unwrap()).unwrap()
+    }
+
     /// Number of successful reviews. It includes cancelled ones, so that a client cannot make the webhook appear to hang.
     pub(super) fn responses(&self) -> u64 {
         self.responses.load(Relaxed)
@@ -85,7 +91,9 @@ impl Remote {
         turn: Arc<OwnedSemaphorePermit>,
     ) -> Result<Value, Error> {
         let deadline = Instant::now() + timeout;
-        let permit = timeout_at(deadline, Arc::clone(&self.calls).acquire_owned()).await.map_err(|_| Error::Timeout)?;
+        // The other half is left for the webhook. Otherwise all calls of a long queue would be sent too late, and time out.
+        let permit = tokio::time::timeout(timeout / 2, Arc::clone(&self.calls).acquire_owned()).await;
+        let permit = permit.map_err(|_| Error::Busy)?;
         let request = Request::post(self.client.path()).body(review.to_owned().into())?;
         let (client, responses) = (Arc::clone(&self.client), Arc::clone(&self.responses));
         let call = async move {
@@ -99,6 +107,11 @@ impl Remote {
         };
         self.finisher.run(call).await
     }
+}
+
+/// Time for the pauses of [`with_retries`].
+pub(super) fn retry_time() -> Duration {
+    Duration::from_millis(RETRY_PAUSES_MILLISECONDS.iter().sum())
 }
 
 /// Repeats a call after a transient failure, within the timeout. Each attempt gets the remaining time.

@@ -140,6 +140,8 @@ async fn unsafe_issuers_are_rejected() {
         ("/claimMappings/extra/0/key", json!("authentication.kubernetes.io/node-name"), "extra key"),
         ("/claimMappings/extra", json!([extra, extra]), "must be unique"),
         ("/claimValidationRules/0", json!({"claim": "a", "required": "b"}), "unknown field"),
+        ("/userValidationRules/0/expression", json!("user.groups != 'system:masters'"), "no matching overload"),
+        ("/userValidationRules/0/expression", json!("user.extra['example.com/a'] != 'guest'"), "no matching overload"),
     ] {
         let mut config = issuer("https://a", "");
         *config.pointer_mut(place).unwrap() = value;

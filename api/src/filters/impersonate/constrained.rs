@@ -16,6 +16,8 @@ use crate::resources::check;
 use api_machinery::field::{ErrorList, Path};
 use api_machinery::names::is_dns1123_subdomain;
 
+const ASSOCIATED_NODE_KEYS: &str = "authentication.kubernetes.io/associated-node-keys";
+
 impl Identity {
     /// The mode that allows the user to send this request with the identity. A node then gets its group.
     pub(super) async fn granting_mode(
@@ -25,6 +27,8 @@ impl Identity {
         info: &RequestInfo,
     ) -> Option<&'static str> {
         for &mode in self.modes(user) {
+            let without_values = (mode == "associated-node").then(|| with_keys_of_extra(user));
+            let user = without_values.as_ref().unwrap_or(user);
             let (action, verb) =
                 (format!("impersonate-on:{mode}:{}", info.verb().as_str()), format!("impersonate:{mode}"));
             if !authorizer.permits(&Attributes { verb: &action, ..Attributes::of_request(user, info) }).await {
@@ -63,6 +67,12 @@ impl Identity {
             (None, _) => &["serviceaccount"],
         }
     }
+}
+
+/// The user as authorizers see it in the mode `associated-node`. As in kube-apiserver, their decision cannot depend on the node.
+fn with_keys_of_extra(user: &UserInfo) -> UserInfo {
+    let keys = user.extra.keys().cloned().collect();
+    UserInfo { extra: [(ASSOCIATED_NODE_KEYS.to_owned(), keys)].into(), ..user.clone() }
 }
 
 /// True for `DOMAIN/PATH` in lower case.

@@ -83,6 +83,21 @@ async fn checks_of_the_authorizer_are_decided_with_their_selectors() {
 }
 
 #[tokio::test]
+async fn the_check_of_a_new_namespace_is_for_that_namespace() {
+    let mut server = Server::start().await;
+    let webhook = crate::outbound::testing::Server::start(
+        |_, review| json!({"status": {"allowed": review["spec"]["resourceAttributes"]["namespace"] == "own"}}),
+    )
+    .await;
+    crate::auth::external::tests::add_webhook(server.handlers.registry().authorizer(), &webhook);
+    server.require("namespaces", "authorizer.requestResource.check('claim').allowed()").await;
+    server.user = Arc::new(UserInfo::new("tenant", ["tenants"]));
+    for (name, code) in [("own", 201), ("other", 422)] {
+        server.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await.expect(code);
+    }
+}
+
+#[tokio::test]
 async fn a_failure_of_the_store_neither_skips_a_policy_nor_counts_as_its_denial() {
     for (phase, failure_policy) in [("validating", "Ignore"), ("validating", "Fail"), ("mutating", "Ignore")] {
         let store = Arc::new(MemoryStore::new());

@@ -178,5 +178,8 @@ fn of_claims(source: &str) -> Result<Expression, String> {
 }
 
 fn of_user(source: &str) -> Result<Expression, String> {
-    Expression::new(source, "user", Type::object(&["username", "uid", "groups", "extra"].map(|name| (name, Type::Dyn))))
+    let texts = || Type::list(Type::String);
+    let extra = Type::map(Type::String, texts());
+    let fields = [("username", Type::String), ("uid", Type::String), ("groups", texts()), ("extra", extra)];
+    Expression::new(source, "user", Type::object(&fields))
 }

@@ -274,3 +274,55 @@ async fn one_failed_call_does_not_skip_the_denial_of_an_authorization_webhook() 
         assert!(authorizer.decide(&Attributes::on_object(&user, "get", "", "secrets", "a")).await.denied, "{kind}");
     }
 }
+
+#[tokio::test]
+async fn a_short_timeout_does_not_prevent_the_retry_of_an_authorization_webhook() {
+    // A call that times out on a busy machine is not retried, so the test begins again then.
+    for _ in 0..20 {
+        let failure = Mutex::new(Some(json!("unready")));
+        let respond =
+            move |_: &str, _: &Value| failure.lock().take().unwrap_or_else(|| json!({"status": {"denied": true}}));
+        let server = Server::start(respond).await;
+        let webhook = webhook_of(&server).with_timeout(Duration::from_millis(500));
+        let opinion = ask_for_watch(&webhook, UserInfo::new("jane", ["dev"])).await;
+        if !opinion.error.contains("deadline exceeded") {
+            return assert_eq!((opinion.allows, &*opinion.error), (Some(false), ""));
+        }
+    }
+    panic!("all calls have timed out");
+}
+
+#[tokio::test]
+async fn a_long_queue_of_all_users_does_not_skip_an_authorization_webhook_that_responds() {
+    for (does_respond, allows) in [(true, Some(false)), (false, None)] {
+        let server = Server::start(|_, _| json!({"status": {}})).await;
+        let webhook = webhook_of(&server);
+        let mut slots = Some(webhook.remote().occupy());
+        let mut waiting = Box::pin(ask_for_watch(&webhook, UserInfo::new("jane", ["dev"])));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(16)).await;
+        assert!(futures::poll!(&mut waiting).is_pending(), "the probe waits for a slot");
+        if does_respond {
+            tokio::time::resume();
+            slots.take();
+        }
+        assert_eq!(waiting.await.allows, allows);
+    }
+}
+
+#[tokio::test]
+async fn reviews_for_an_associated_node_have_only_the_keys_of_the_extra_fields() {
+    let server = Server::start(|_, _| json!({"status": {"allowed": true}})).await;
+    let authorizer = Authorizer::default();
+    add_webhook(&authorizer, &server);
+    let node_name = crate::auth::tokens::NODE_NAME;
+    let mut agent = UserInfo::service_account("a", "agent", "");
+    agent.extra.insert(node_name.to_owned(), vec!["n1".to_owned()]);
+    let info = RequestInfo::from_parts(&::http::Method::GET, "/api/v1/pods", "").unwrap();
+    let mut headers = ::http::HeaderMap::new();
+    headers.insert("impersonate-user", ::http::HeaderValue::from_static("system:node:n1"));
+    impersonate::apply(&authorizer, Arc::new(agent), &info, &mut headers).await.unwrap();
+    let extras: Vec<Value> = server.take().iter().map(|call| call.body["spec"]["extra"].clone()).collect();
+    assert_eq!(extras, vec![json!({"authentication.kubernetes.io/associated-node-keys": [node_name]}); 2]);
+}
