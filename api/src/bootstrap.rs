@@ -25,6 +25,7 @@ use crate::auth::UserInfo;
 use crate::auth::authz::Rule;
 use crate::auth::user::MASTERS;
 use crate::filters::deadline::Deadline;
+use crate::registry::options::DeleteOptions;
 use crate::registry::{Cx, FieldManager, Kind, Registry};
 use api_machinery::meta;
 use api_machinery::status::{Status, reason};
@@ -175,6 +176,16 @@ impl Bootstrap<'_> {
             return Ok(());
         }
         self.create(kind, object).await
+    }
+
+    /// Deletes `stored` and creates `object`, for a change of an immutable field. Keeps an object that another server has already
+    /// replaced.
+    async fn replace(&self, kind: &Kind, stored: &Value, object: Value) -> Result<(), Status> {
+        let options = DeleteOptions { uid: Some(meta::uid(stored).to_owned()), ..DeleteOptions::default() };
+        match self.registry.delete(kind, &self.cx(meta::namespace(stored)), meta::name(stored), &options).await {
+            Err(status) if !matches!(status.http_code(), 404 | 409) => Err(status),
+            _ => self.create(kind, object).await,
+        }
     }
 
     /// Creates the object. Succeeds if another server has created it in the meantime.

@@ -245,8 +245,11 @@ async fn repeat(poster: &Poster, mut event: Event, name: String, count: i32, now
     };
     match events.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
         Ok(_) => {}
-        // The event has expired.
-        Err(kube::Error::Api(status)) if status.code == 404 => create(poster, &event).await,
+        // The event has expired, or was never stored. It keeps its name, which the next repetition patches.
+        Err(kube::Error::Api(status)) if status.code == 404 => {
+            event.metadata.name = Some(name);
+            create(poster, &event).await;
+        }
         Err(error) => tracing::debug!(%error, "failed to update the count of an event"),
     }
 }
@@ -367,6 +370,17 @@ mod tests {
         let event = render(note(None), name.to_owned(), "host", now);
         repeat(&Poster::from(server.client()), event, name.to_owned(), 2, now).await;
         assert_eq!(server.writes()[0], "PATCH /api/v1/namespaces/a/events/other%3F.0");
+    }
+
+    #[tokio::test]
+    async fn a_missing_event_is_created_again_only_once() {
+        let (server, now) = (crate::testing::Server::default(), Timestamp::UNIX_EPOCH);
+        for count in [2, 3] {
+            let event = render(note(None), format!("web.{count}"), "host", now);
+            repeat(&Poster::from(server.client()), event, "web.1".to_owned(), count, now).await;
+        }
+        assert_eq!(server.writes().iter().filter(|write| write.starts_with("POST ")).count(), 1);
+        assert_eq!(server.get("/api/v1/namespaces/a/events/web.1").unwrap()["count"], 3);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 
 use super::{Bootstrap, is_unavailable, policy};
 use crate::registry::Part;
-use crate::registry::options::DeleteOptions;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
@@ -62,14 +61,7 @@ async fn write_one(
     }
     if has_other_role(&existing, default) {
         tracing::warn!(namespace, binding = name, "replacing a default binding that refers to another role");
-        // `roleRef` is immutable. The precondition protects a binding that another server has already replaced.
-        let uid = value::str_or_empty(&existing, &["metadata", "uid"]).to_owned();
-        let options = DeleteOptions { uid: Some(uid), ..DeleteOptions::default() };
-        match bootstrap.registry.delete(kind, &bootstrap.cx(namespace), name, &options).await {
-            Err(status) if !matches!(status.http_code(), 404 | 409) => return Err(status),
-            _ => {}
-        }
-        return bootstrap.create(kind, default.object.clone()).await;
+        return bootstrap.replace(kind, &existing, default.object.clone()).await;
     }
     if reconcile(&existing, default).is_none() {
         return Ok(());

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::registry::Settings;
-use crate::registry::options::DeleteOptions;
 use api_storage::{ContinueKey, Storage};
 use std::sync::Arc;
 use store_client::MemoryStore;
@@ -29,6 +28,25 @@ async fn servers_do_not_rewrite_endpoints_that_have_their_addresses() {
             service::write(&bootstrap, Some(address)).await.unwrap();
             assert_eq!(store.revision() > before, is_new, "{address}");
         }
+    }
+}
+
+#[tokio::test]
+async fn the_slice_of_the_servers_gets_the_family_of_the_service() {
+    let (_store, registry) = cluster().await;
+    let bootstrap = Bootstrap { registry: &registry, user: server() };
+    let slices = bootstrap.kind("discovery.k8s.io", "endpointslices").unwrap();
+    // The Service has an IPv4 address.
+    for (address, is_written, family) in [
+        ("[::1]:6443", true, "IPv4"),
+        ("[2001:db8::1]:6443", true, "IPv6"),
+        ("127.0.0.1:6443", true, "IPv6"),
+        ("192.0.2.1:6443", true, "IPv4"),
+        ("[2001:db8::1]:6443", false, "IPv4"),
+    ] {
+        let written = service::write(&bootstrap, Some(address.parse().unwrap())).await;
+        let slice = bootstrap.find(slices, "default", "kubernetes").await.unwrap().unwrap();
+        assert_eq!((written.is_ok(), slice["addressType"].as_str()), (is_written, Some(family)), "{address}");
     }
 }
 

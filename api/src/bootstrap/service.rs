@@ -99,12 +99,23 @@ async fn ensure_endpoints(bootstrap: &Bootstrap<'_>, advertise: Option<SocketAdd
     let endpoints = json!({"kind": "Endpoints", "apiVersion": "v1",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"endpointslice.kubernetes.io/skip-mirror": "true"}}});
     bootstrap.ensure(bootstrap.kind("", "endpoints")?, endpoints).await?;
-    let is_ipv4 = advertise.map_or(bootstrap.registry.addresses().first().is_ipv4(), |address| address.is_ipv4());
+    let of_service = bootstrap.registry.addresses().first();
+    let own = advertise.filter(|address| is_advertisable(*address)).map(|address| address.ip());
+    let is_ipv4 = own.unwrap_or(of_service).is_ipv4();
     let slice = json!({"kind": "EndpointSlice", "apiVersion": "discovery.k8s.io/v1",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"kubernetes.io/service-name": NAME}},
         "addressType": if is_ipv4 { "IPv4" } else { "IPv6" }, "endpoints": [],
         "ports": [{"name": "https", "port": advertise.map_or(6443, |address| address.port()), "protocol": "TCP"}]});
-    bootstrap.ensure(bootstrap.kind("discovery.k8s.io", "endpointslices")?, slice).await
+    let slices = bootstrap.kind("discovery.k8s.io", "endpointslices")?;
+    let Some(stored) = bootstrap.find(slices, NAMESPACE, NAME).await? else {
+        return bootstrap.create(slices, slice).await;
+    };
+    // The type is immutable. Servers of two families must not replace the slice in turn, so that of the Service wins.
+    let may_replace = is_ipv4 == of_service.is_ipv4() || value::items_at(&stored, &["endpoints"]).is_empty();
+    if own.is_some() && stored["addressType"] != slice["addressType"] && may_replace {
+        return bootstrap.replace(slices, &stored, slice).await;
+    }
+    Ok(())
 }
 
 async fn set_address(bootstrap: &Bootstrap<'_>, address: SocketAddr, present: bool) -> Result<(), Status> {

@@ -56,7 +56,7 @@ impl Limit {
         }
         let bytes = || CREATE_BYTES + counted_bytes(kind, object) + owners.unwrap_or_default().len();
         let has_allowance = is_machine(cx.user) && is_infrastructure(kind, cx.namespace) && self.machines_may_add();
-        if has_allowance && self.use_allowance(kind, cx.user, bytes()) {
+        if has_allowance && self.use_allowance(kind, cx, bytes()) {
             return Ok(());
         }
         Err(rejection(kind, meta::name(object)))
@@ -88,7 +88,7 @@ impl Limit {
             is_routine || is_controller(cx.user)
         };
         let growth = counted_bytes(kind, new).saturating_sub(counted_bytes(kind, old));
-        if growth == 0 || (has_allowance && self.use_allowance(kind, cx.user, growth)) {
+        if growth == 0 || (has_allowance && self.use_allowance(kind, cx, growth)) {
             return Ok(());
         }
         Err(rejection(kind, meta::name(old)))
@@ -132,16 +132,16 @@ impl Limit {
         self.storage.cached_bytes() <= self.storage.cached_bytes_max().saturating_mul(MACHINE_FACTOR_MAX)
     }
 
-    fn use_allowance(&self, kind: &Kind, user: &UserInfo, bytes: usize) -> bool {
-        let (resource, bytes_max) = if is_machine(user) {
+    fn use_allowance(&self, kind: &Kind, cx: &Cx<'_>, bytes: usize) -> bool {
+        let (resource, bytes_max) = if is_machine(cx.user) {
             (Some(kind.resource().resource.to_owned()), MACHINE_ALLOWANCE_BYTES)
         } else {
             (None, ALLOWANCE_BYTES)
         };
         let mut period = self.period.lock();
-        let used = period.used_bytes.entry((user.owner().to_owned(), resource)).or_default();
+        let used = period.used_bytes.entry((cx.user.owner().to_owned(), resource)).or_default();
         let fits = *used + bytes <= bytes_max;
-        if fits {
+        if fits && !cx.dry_run {
             *used += bytes;
         }
         fits

@@ -90,7 +90,7 @@ impl Predicate {
     }
 
     /// The only value that the field selector allows for `field`, if there is one.
-    pub(crate) fn exact_field(&self, field: &str) -> Option<&str> {
+    pub fn exact_field(&self, field: &str) -> Option<&str> {
         self.fields.as_ref()?.requires_exact_match(field)
     }
 

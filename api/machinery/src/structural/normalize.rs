@@ -15,31 +15,34 @@ const MAPS_MAX: usize = DECODED_BYTES_MAX / 512;
 /// Doubles represent all integers up to this one exactly.
 pub(super) const WHOLE_MAX: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
+/// The problems that [`Node::prune`] has found so far.
+#[derive(Default)]
+struct Problems {
+    /// Messages about unknown fields.
+    unknown: Vec<String>,
+    /// The first error.
+    error: Option<String>,
+}
+
 impl Node {
     /// Removes unknown fields, and nulls that are neither allowed nor replaced by a default. Returns messages about the unknown
     /// fields.
     ///
     /// # Errors
-    /// The metadata of the resource or of an embedded one has a wrong type.
+    /// The metadata of the resource or of an embedded one has a wrong type. The rest of the object is still pruned.
     pub fn prune(&self, value: &mut Value) -> Result<Vec<String>, String> {
         self.prune_as(value, Reader::Json)
     }
 
     /// As [`Self::prune`]. [`Reader::Converter`] keeps the nulls of fields with a type, so that the validation rejects them.
     pub(crate) fn prune_as(&self, value: &mut Value, reader: Reader) -> Result<Vec<String>, String> {
-        let mut unknown = Vec::new();
-        self.prune_at(&At::Root, value, false, reader, &mut unknown).map(|()| unknown)
+        let mut problems = Problems::default();
+        self.prune_at(&At::Root, value, false, reader, &mut problems);
+        problems.error.map_or(Ok(problems.unknown), Err)
     }
 
     /// `keeps` is true for the items of a list that keeps unknown fields.
-    fn prune_at(
-        &self,
-        at: &At<'_>,
-        value: &mut Value,
-        keeps: bool,
-        reader: Reader,
-        unknown: &mut Vec<String>,
-    ) -> Result<(), String> {
+    fn prune_at(&self, at: &At<'_>, value: &mut Value, keeps: bool, reader: Reader, problems: &mut Problems) {
         let keeps = keeps || self.keeps_unknown_fields;
         match value {
             Value::Object(fields) => {
@@ -50,10 +53,11 @@ impl Node {
                     match self.member(name) {
                         _ if self.is_resource && RESOURCE_FIELDS.contains(&name.as_str()) => match name.as_str() {
                             _ if value.is_null() => removed.push(name.clone()),
-                            "metadata" => prune_metadata(&here, value, unknown)?,
+                            "metadata" => prune_metadata(&here, value, problems),
                             _ if value.is_string() => {}
                             _ => {
-                                return Err(Error::invalid(&here.path(), value.clone(), "must be a string").to_string());
+                                let error = || Error::invalid(&here.path(), value.clone(), "must be a string");
+                                problems.error.get_or_insert_with(|| error().to_string());
                             }
                         },
                         Some(node) if value.is_null() && !node.is_nullable && node.default.is_none() => {
@@ -61,11 +65,11 @@ impl Node {
                                 removed.push(name.clone());
                             }
                         }
-                        Some(node) => node.prune_at(&here, value, false, reader, unknown)?,
+                        Some(node) => node.prune_at(&here, value, false, reader, problems),
                         None if keeps && !(is_root && shadows_type(name)) => convert_whole_floats(value),
                         None => {
-                            if unknown.len() < PROBLEMS_MAX {
-                                unknown.push(format!("unknown field \"{}\"", here.dotted()));
+                            if problems.unknown.len() < PROBLEMS_MAX {
+                                problems.unknown.push(format!("unknown field \"{}\"", here.dotted()));
                             }
                             removed.push(name.clone());
                         }
@@ -77,12 +81,11 @@ impl Node {
                 let none = Self::default();
                 let node = self.items.as_deref().unwrap_or(&none);
                 for (index, item) in items.iter_mut().enumerate() {
-                    node.prune_at(&At::Index(at, index), item, keeps, reader, unknown)?;
+                    node.prune_at(&At::Index(at, index), item, keeps, reader, problems);
                 }
             }
             _ => convert_whole_floats(value),
         }
-        Ok(())
     }
 
     /// Sets the defaults of absent fields, and of nulls that are not allowed. Returns false if the object has become too large.
@@ -172,14 +175,19 @@ impl Used {
     }
 }
 
-fn prune_metadata(at: &At<'_>, metadata: &mut Value, unknown: &mut Vec<String>) -> Result<(), String> {
-    let found = conform_metadata(metadata).map_err(|error| match at {
-        At::Field(At::Root, _) => error,
-        _ => Error::invalid(&at.path(), metadata.clone(), error).to_string(),
-    })?;
-    let found = found.iter().take(PROBLEMS_MAX.saturating_sub(unknown.len()));
-    unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
-    Ok(())
+fn prune_metadata(at: &At<'_>, metadata: &mut Value, problems: &mut Problems) {
+    match conform_metadata(metadata) {
+        Ok(found) => {
+            let found = found.iter().take(PROBLEMS_MAX.saturating_sub(problems.unknown.len()));
+            problems.unknown.extend(found.map(|text| text.replacen('"', &format!("\"{}.", at.dotted()), 1)));
+        }
+        Err(error) => {
+            problems.error.get_or_insert_with(|| match at {
+                At::Field(At::Root, _) => error,
+                _ => Error::invalid(&at.path(), metadata.clone(), error).to_string(),
+            });
+        }
+    }
 }
 
 /// Checks the types of an ObjectMeta and removes its unknown fields. Returns messages about them.
@@ -220,5 +228,14 @@ mod tests {
             assert!(root.set_defaults(&mut defaulted));
             assert_eq!((root.has_defaults(&object), defaulted == object), (expected, expected), "{object}");
         }
+    }
+
+    #[test]
+    fn a_malformed_embedded_resource_does_not_keep_the_other_fields_from_being_pruned() {
+        let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+        let root = Node::root(&json!({"properties": {"a": embedded, "b": embedded, "c": {"type": "object"}}}));
+        let mut object = json!({"a": {"kind": 1}, "b": {"metadata": 2}, "c": {"unknown": 3}, "unknown": 4});
+        assert_eq!(root.prune(&mut object).unwrap_err(), "a.kind: Invalid value: 1: must be a string");
+        assert_eq!(object, json!({"a": {"kind": 1}, "b": {"metadata": 2}, "c": {}}));
     }
 }

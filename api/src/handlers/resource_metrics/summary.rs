@@ -58,7 +58,12 @@ struct Memory {
 impl Summary {
     pub(super) fn parse(json: &[u8]) -> serde_json::Result<Self> {
         let mut summary: Self = serde_json::from_slice(json)?;
-        summary.pods.get_or_insert_default().sort_by(|a, b| a.key().cmp(&b.key()));
+        // The summary is cached, and a container without numbers takes seven times as much memory as JSON.
+        let pods = summary.pods.get_or_insert_default();
+        pods.retain(Pod::is_measured);
+        pods.iter_mut().flat_map(|pod| &mut pod.containers).for_each(Vec::shrink_to_fit);
+        pods.shrink_to_fit();
+        pods.sort_by(|a, b| a.key().cmp(&b.key()));
         Ok(summary)
     }
 
@@ -71,9 +76,6 @@ impl Summary {
     pub(super) fn pod(&self, namespace: &str, name: &str) -> Option<Value> {
         let pods = self.pods.as_ref()?;
         let containers = pods[pods.binary_search_by_key(&(namespace, name), Pod::key).ok()?].containers.as_ref()?;
-        if containers.len() > CONTAINERS_MAX {
-            return None;
-        }
         let measured =
             |one: &Container| Some(json!({"name": one.name, "usage": usage(one.cpu.as_ref()?, one.memory.as_ref()?)?}));
         let all: Value = containers.iter().map(measured).collect::<Option<_>>()?;
@@ -82,6 +84,15 @@ impl Summary {
 }
 
 impl Pod {
+    fn is_measured(&self) -> bool {
+        let containers = self.containers.as_deref().unwrap_or_default();
+        let has_usage = |one: &Container| {
+            one.cpu.as_ref().is_some_and(|cpu| cpu.usage_nano_cores.is_some())
+                && one.memory.as_ref().is_some_and(|memory| memory.working_set_bytes.is_some())
+        };
+        (1..=CONTAINERS_MAX).contains(&containers.len()) && containers.iter().all(has_usage)
+    }
+
     fn key(&self) -> (&str, &str) {
         (&self.pod_ref.namespace, &self.pod_ref.name)
     }
@@ -111,5 +122,12 @@ mod tests {
             let summary = Summary::parse(json!({"node": {}, "pods": [pod]}).to_string().as_bytes()).unwrap();
             assert_eq!(summary.pod("a", "p").is_some(), has_metrics);
         }
+    }
+
+    #[test]
+    fn pods_without_metrics_are_not_kept() {
+        let pod = json!({"podRef": {"namespace": "a", "name": "p"}, "containers": [{"name": ""}]});
+        let summary = Summary::parse(json!({"node": {}, "pods": [pod]}).to_string().as_bytes()).unwrap();
+        assert_eq!(summary.pods.map(|pods| pods.capacity()), Some(0));
     }
 }

@@ -301,6 +301,22 @@ async fn a_collection_of_several_pages_is_deleted_with_a_resource_version() {
 }
 
 #[tokio::test]
+async fn the_deletion_of_a_collection_at_a_resource_version_keeps_later_objects() {
+    for (matching, code) in
+        [("", 200), ("&resourceVersionMatch=NotOlderThan", 404), ("&fieldSelector=metadata.name=later", 404)]
+    {
+        let server = Server::start().await;
+        let first = server.post(MAPS, &map("first")).await.expect(201);
+        server.post(MAPS, &map("later")).await.expect(201);
+        // Waits until the cache has both.
+        server.get(MAPS).await.expect(200);
+        let revision = first["metadata"]["resourceVersion"].as_str().expect("a revision");
+        server.delete_with(&format!("{MAPS}?resourceVersion={revision}{matching}"), &json!({})).await.expect(200);
+        server.get(&format!("{MAPS}/later")).await.expect(code);
+    }
+}
+
+#[tokio::test]
 async fn classes_of_storage_and_of_devices_are_returned_by_their_deletion() {
     let server = Server::start().await;
     for (path, object) in [

@@ -78,9 +78,9 @@ async fn a_full_server_rejects_more_data_until_objects_are_deleted() {
 #[tokio::test]
 async fn a_full_server_accepts_routine_updates_within_an_allowance() {
     let server = full_server().await;
-    for (bytes, code) in [(40_000, 200), (80_000, 403)] {
+    for (query, bytes, code) in [("?dryRun=All", 40_000, 200), ("", 40_000, 200), ("", 80_000, 403)] {
         let status = json!({"status": {"message": "x".repeat(bytes)}});
-        server.patch(&format!("{PODS}/a/status"), "merge-patch", &status).await.expect(code);
+        server.patch(&format!("{PODS}/a/status{query}"), "merge-patch", &status).await.expect(code);
     }
     server.patch(&format!("{LEASES}/a"), "merge-patch", &json!({"spec": {"holderIdentity": "b"}})).await.expect(200);
     let eviction = json!({"kind": "Eviction", "apiVersion": "policy/v1", "metadata": {"name": "a"}});

@@ -202,7 +202,7 @@ fn validate_os(spec: &Value, path: &Path, errors: &mut ErrorList) {
                 let path = path.child("securityContext").child("windowsOptions");
                 errors.push(Error::forbidden(&path, text));
             }
-            for key in ["initContainers", "containers"] {
+            for key in ["initContainers", "containers", "ephemeralContainers"] {
                 for (index, container) in list(spec, key).iter().enumerate() {
                     if has(&container["securityContext"], "windowsOptions") {
                         let path = path.child(key).index(index).child("securityContext").child("windowsOptions");

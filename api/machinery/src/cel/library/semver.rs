@@ -88,10 +88,10 @@ fn is_numeric(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Removes the leading zeros of the number at the beginning.
+/// Removes the leading zeros of the number at the beginning. As in Kubernetes, a missing number before a suffix counts as zero.
 fn unpadded(part: &str) -> String {
     let rest = part.trim_start_matches('0');
-    let is_zero = rest.len() < part.len() && !rest.starts_with(|one: char| one.is_ascii_digit());
+    let is_zero = (part.len() > 1 || part == "0") && !rest.starts_with(|one: char| one.is_ascii_digit());
     if is_zero { format!("0{rest}") } else { rest.to_owned() }
 }
 

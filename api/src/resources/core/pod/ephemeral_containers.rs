@@ -115,4 +115,14 @@ mod tests {
         let (_, errors) = changed(&old, json!([{"name": "debug", "image": "x", "volumeDevices": devices}]));
         assert_eq!(errors, ["spec.ephemeralContainers[0].volumeDevices: Forbidden: when `hostUsers` is false"]);
     }
+
+    #[test]
+    fn a_linux_pod_gets_no_container_with_options_for_windows() {
+        let spec = json!({"os": {"name": "linux"}, "containers": [{"name": "a", "image": "x"}]});
+        let old = created(&Pod, json!({"metadata": {"name": "p", "namespace": "default"}, "spec": spec}));
+        let context = json!({"windowsOptions": {"runAsUserName": "a"}});
+        let (_, errors) = changed(&old, json!([{"name": "debug", "image": "x", "securityContext": context}]));
+        let path = "spec.ephemeralContainers[0].securityContext.windowsOptions";
+        assert_eq!(errors, [format!("{path}: Forbidden: windows options cannot be set for a linux pod")]);
+    }
 }

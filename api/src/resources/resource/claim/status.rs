@@ -26,6 +26,10 @@ fn identity(device: &Value) -> [&str; 4] {
     ["driver", "pool", "device", "shareID"].map(|key| text(device, key))
 }
 
+fn reference(consumer: &Value) -> [&str; 4] {
+    ["apiGroup", "resource", "name", "uid"].map(|key| text(consumer, key))
+}
+
 fn allocated(claim: &Value) -> BTreeSet<[&str; 4]> {
     list(&claim["status"]["allocation"]["devices"], "results").iter().map(identity).collect()
 }
@@ -80,9 +84,9 @@ fn validate_reservations(new: &Value, old: &Value, path: &Path, errors: &mut Err
         errors.push(Error::forbidden(path, "may not be specified when `allocated` is not set"));
         return;
     }
-    let known: BTreeSet<&str> = list(&old["status"], "reservedFor").iter().map(|one| text(one, "uid")).collect();
+    let known: BTreeSet<_> = list(&old["status"], "reservedFor").iter().map(reference).collect();
     let is_deleted = has(&new["metadata"], "deletionTimestamp");
-    if is_deleted && consumers.iter().any(|consumer| !known.contains(text(consumer, "uid"))) {
+    if is_deleted && consumers.iter().any(|consumer| !known.contains(&reference(consumer))) {
         let text = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.push(Error::forbidden(path, text));
     }

@@ -70,6 +70,14 @@ fn devices_are_allocated_once_and_reserved_while_allocated() {
         messages(ResourceClaim.validate_status_update(&other, &new)),
         ["status.allocation: Invalid value: null: field cannot be modified once set"]
     );
+    let mut renamed = new.clone();
+    renamed["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    renamed["status"]["reservedFor"][0]["name"] = json!("other");
+    assert!(
+        messages(ResourceClaim.validate_status_update(&renamed, &new))
+            .concat()
+            .contains("new entries may not be added")
+    );
     let mut released = new.clone();
     released["status"].as_object_mut().unwrap().remove("allocation");
     status::drop_deallocated(&mut released, &new);
