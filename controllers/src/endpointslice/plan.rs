@@ -187,6 +187,11 @@ fn hints(distribution: Option<&str>, endpoint: &Endpoint) -> Option<EndpointHint
     (is_ready(endpoint) && hints != EndpointHints::default()).then_some(hints)
 }
 
+/// Several pods can have one address, such as those in the network of a node.
+fn identity(endpoint: &Endpoint) -> (&[String], Option<&str>) {
+    (&endpoint.addresses, endpoint.target_ref.as_ref().and_then(|pod| pod.name.as_deref()))
+}
+
 fn fill(
     service: &Service,
     family: &str,
@@ -197,16 +202,16 @@ fn fill(
 ) {
     let mut kept: Vec<(Arc<EndpointSlice>, Vec<Endpoint>)> =
         slices.iter().map(|slice| (Arc::clone(slice), Vec::new())).collect();
-    let mut positions: HashMap<&[String], usize> = HashMap::new();
+    let mut positions = HashMap::new();
     for (position, slice) in slices.iter().enumerate() {
         for old in slice.endpoints.iter().flatten() {
-            positions.entry(&old.addresses).or_insert(position);
+            positions.entry(identity(old)).or_insert(position);
         }
     }
     let mut rest = Vec::new();
     for endpoint in endpoints {
-        match positions.get(endpoint.addresses.as_slice()) {
-            Some(position) => kept[*position].1.push(endpoint),
+        match positions.get(&identity(&endpoint)).copied() {
+            Some(position) => kept[position].1.push(endpoint),
             None => rest.push(endpoint),
         }
     }

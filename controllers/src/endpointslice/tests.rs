@@ -101,6 +101,17 @@ fn a_slice_has_at_most_100_endpoints_and_keeps_them() {
 }
 
 #[test]
+fn endpoints_with_the_same_address_stay_in_their_slices() {
+    let with_same_address =
+        |number| Arc::new(Pod { status: pod(0, true).status.clone(), ..Pod::clone(&pod(number, true)) });
+    let pods: Vec<_> = (0..150).map(with_same_address).collect();
+    let first = planned(&service(), &pods, &[], |_| None);
+    assert_eq!(sizes(&first.create), [100, 50]);
+    let plan = planned(&service(), &pods, &existing(&first), |_| None);
+    assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), (0, 0, 0));
+}
+
+#[test]
 fn the_empty_slice_of_a_service_is_used_for_its_first_pods() {
     let empty = existing(&planned(&service(), &[], &[], |_| None));
     let plan = planned(&service(), &[pod(0, true)], &empty, |_| None);

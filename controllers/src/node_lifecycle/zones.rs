@@ -4,6 +4,7 @@
 //! are the defaults of kube-controller-manager.
 
 use super::plan::is_ready;
+use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use std::collections::HashMap;
@@ -23,6 +24,9 @@ const SMALL_ZONE_NODES_MAX: usize = 50;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 /// Time for which the counts are reused.
 const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
+/// A node loses its place in the queue if it has not asked for this long, as after it has become ready. It must be longer than the
+/// period in which the controller checks each node.
+const SILENCE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
 pub(super) struct Zones {
@@ -38,6 +42,8 @@ struct Zone {
     nodes: usize,
     failed: usize,
     last_taint: Option<Instant>,
+    /// The nodes that wait for the taint, oldest first, with the time at which each has last asked.
+    waiting: IndexMap<String, Instant>,
 }
 
 impl Zones {
@@ -48,7 +54,8 @@ impl Zones {
         self.counted = Some(now);
         self.zones.retain(|_, zone| {
             (zone.nodes, zone.failed) = (0, 0);
-            zone.last_taint.is_some_and(|last| now - last < SLOW_INTERVAL)
+            zone.waiting.retain(|_, asked| now - *asked <= SILENCE_MAX);
+            !zone.waiting.is_empty() || zone.last_taint.is_some_and(|last| now - last < SLOW_INTERVAL)
         });
         for node in nodes().iter().filter(|node| !node.labels().contains_key(EXCLUDED)) {
             let zone = self.zone_of(node);
@@ -66,10 +73,16 @@ impl Zones {
             return false;
         }
         let zone = self.zone_of(node);
-        let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval);
-        if has_taint || !zone.interval().is_some_and(is_due) {
-            return has_taint;
+        if has_taint {
+            return true;
         }
+        // Without a queue, a node whose taint cannot be written, or that keeps failing and recovering, could take every turn.
+        let (place, _) = zone.waiting.insert_full(node.name_any(), now);
+        let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval);
+        if place > 0 || !zone.interval().is_some_and(is_due) {
+            return false;
+        }
+        zone.waiting.shift_remove_index(0);
         zone.last_taint = Some(now);
         true
     }
@@ -134,5 +147,22 @@ mod tests {
             });
             assert_eq!(taints.count(), taints_in_200_s, "{failed} {ready} {elsewhere}");
         }
+    }
+
+    #[test]
+    fn a_node_that_asks_more_often_does_not_take_all_turns() {
+        let node = |name: &str| crate::testing::typed::<Node>(json!({"metadata": {"name": name}}));
+        let (mut zones, start) = (Zones::default(), Instant::now());
+        let first_taint = (0..100).find(|&second| {
+            let now = start + Duration::from_secs(second);
+            zones.count(Vec::new, now);
+            zones.evicts(&node("eager"), false, now);
+            // This one is ahead in the queue, but does not ask again.
+            if second == 1 {
+                zones.evicts(&node("recovered"), false, now);
+            }
+            second % 5 == 2 && zones.evicts(&node("dead"), false, now)
+        });
+        assert_eq!(first_taint, Some(22));
     }
 }

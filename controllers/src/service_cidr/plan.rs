@@ -1,6 +1,7 @@
 //! Decides on finalizer and condition of a ServiceCIDR.
 
 use crate::objects::has_finalizer;
+use ipnet::IpNet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use std::net::IpAddr;
@@ -62,49 +63,27 @@ pub fn step(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress],
 /// True if a service has an address in this ServiceCIDR and in no other. Those that are being deleted do not count: two that overlap
 /// would otherwise both lose their finalizers.
 fn is_needed(range: &ServiceCIDR, all: &[&ServiceCIDR], addresses: &[&IPAddress]) -> bool {
-    let others: Vec<Network> = all
+    let others: Vec<IpNet> = all
         .iter()
         .filter(|other| other.metadata.name != range.metadata.name && other.metadata.deletion_timestamp.is_none())
         .flat_map(|other| networks(other))
         .collect();
-    let own: Vec<Network> = networks(range).collect();
+    let own: Vec<IpNet> = networks(range).collect();
     addresses.iter().any(|address| {
         let label = address.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY.0));
         let parsed = address.metadata.name.as_deref().and_then(|name| name.parse::<IpAddr>().ok());
-        let is_in = |networks: &[Network]| parsed.is_some_and(|ip| networks.iter().any(|network| network.has(ip)));
+        let is_in = |networks: &[IpNet]| parsed.is_some_and(|ip| networks.iter().any(|network| offers(network, ip)));
         label.is_some_and(|label| label == MANAGED_BY.1) && is_in(&own) && !is_in(&others)
     })
 }
 
-/// A range of addresses: the address as a number, and the number of bits that all addresses share.
-struct Network {
-    is_v6: bool,
-    base: u128,
-    host_bits: u32,
+/// True if Services can get this address from the network. They get neither its first address nor, with IPv4, its last one.
+fn offers(network: &IpNet, address: IpAddr) -> bool {
+    network.contains(&address) && address != network.network() && (address.is_ipv6() || address != network.broadcast())
 }
 
-impl Network {
-    fn has(&self, address: IpAddr) -> bool {
-        let (is_v6, number) = number(address);
-        let differing = number ^ self.base;
-        is_v6 == self.is_v6 && differing.checked_shr(self.host_bits).unwrap_or(0) == 0
-    }
-}
-
-fn number(address: IpAddr) -> (bool, u128) {
-    match address {
-        IpAddr::V4(address) => (false, u32::from(address).into()),
-        IpAddr::V6(address) => (true, address.into()),
-    }
-}
-
-fn networks(range: &ServiceCIDR) -> impl Iterator<Item = Network> + '_ {
-    range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).filter_map(|cidr| {
-        let (address, length) = cidr.split_once('/')?;
-        let (is_v6, base) = number(address.parse().ok()?);
-        let bits = if is_v6 { 128 } else { 32 };
-        Some(Network { is_v6, base, host_bits: u32::checked_sub(bits, length.parse().ok()?)? })
-    })
+fn networks(range: &ServiceCIDR) -> impl Iterator<Item = IpNet> + '_ {
+    range.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten()).filter_map(|cidr| cidr.parse().ok())
 }
 
 #[cfg(test)]
@@ -148,5 +127,20 @@ mod tests {
         let [a, b] = ["a", "b"].map(|name| range(name, "10.1.0.0/16", true, &[FINALIZER]));
         let later = "2026-01-01T01:00:00Z".parse().expect("a time");
         assert_eq!(step(&a, &[&a, &b], &[&address()], later), Step::SetReady(TERMINATING));
+    }
+
+    #[test]
+    fn a_range_does_not_take_over_its_first_and_last_address() {
+        let (deleted, inner) = (range("a", "10.1.0.0/16", true, &[FINALIZER]), range("b", "10.1.1.0/24", false, &[]));
+        let later = "2026-01-01T01:00:00Z".parse().expect("a time");
+        for (name, is_kept) in [("10.1.1.0", true), ("10.1.1.1", false), ("10.1.1.255", true)] {
+            let mut address = address();
+            address.metadata.name = Some(name.to_owned());
+            assert_eq!(
+                step(&deleted, &[&deleted, &inner], &[&address], later) != Step::RemoveFinalizer,
+                is_kept,
+                "{name}"
+            );
+        }
     }
 }
