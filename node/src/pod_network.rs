@@ -100,20 +100,20 @@ pub(crate) fn start(
     runtime: node_cri::Client,
     supervisor: &Supervisor,
 ) {
-    let (client, params) = match peers {
-        Peers::All(client) => (client, watcher::Config::default()),
-        Peers::None(client) => (client, watcher::Config::default().fields(&format!("metadata.name={node}"))),
-    };
-    let (sender, nodes) = watch::channel(Nodes::new());
-    spawn(supervisor, TASK, move || {
-        follow(Api::all(client.clone()), params.clone().labels("type!=hollow"), sender.clone())
-    });
+    let ((sender, nodes), own) = (watch::channel(Nodes::new()), node.to_owned());
+    spawn(supervisor, TASK, move || follow(peers.clone(), own.clone(), sender.clone()));
     let network = Arc::new(Network { node: node.to_owned(), nodes, containerd, runtime });
     spawn(supervisor, TASK, move || Arc::clone(&network).run());
 }
 
 /// Reports only complete lists, and only changes that concern the network.
-async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<Nodes>) {
+async fn follow(peers: Peers, own: String, known: watch::Sender<Nodes>) {
+    let params = watcher::Config::default().labels("type!=hollow");
+    let (client, params) = match peers {
+        // kube decodes a page of a list at once, and each Node can take 8 MiB. A watch sends them one by one.
+        Peers::All(client) => (client, params.streaming_lists()),
+        Peers::None(client) => (client, params.fields(&format!("metadata.name={own}"))),
+    };
     let entry = |node: &Node| Some((node.creation_timestamp(), Peer::of(node)?));
     let set = |name: String, entry: Option<(Option<Time>, Peer)>| {
         known.send_if_modified(|nodes| match entry {
@@ -121,7 +121,7 @@ async fn follow(api: Api<Node>, params: watcher::Config, known: watch::Sender<No
             None => nodes.remove(&name).is_some(),
         });
     };
-    let (mut events, mut listed) = (watcher(api, params).default_backoff().boxed(), Nodes::new());
+    let (mut events, mut listed) = (watcher(Api::<Node>::all(client), params).default_backoff().boxed(), Nodes::new());
     while let Some(event) = events.next().await {
         match event {
             Ok(Event::Init) => listed.clear(),

@@ -142,12 +142,19 @@ pub(crate) struct Applied {
     pub(crate) cut: Vec<String>,
     /// The [`version_chain`] of this update.
     version: String,
+    /// The same in [`BRIDGE_TABLE`], if this update has written that table.
+    bridge_version: Option<String>,
     held: Isolated,
 }
 
 impl Applied {
+    /// False if a table has been removed or replaced, or if [`BRIDGE_TABLE`] was left out and can now be written.
     pub(crate) async fn is_intact(&self) -> bool {
         has_chain(&self.version).await
+            && match &self.bridge_version {
+                Some(version) => has_chain(version).await,
+                None => !has_bridge_family().await,
+            }
     }
 }
 
@@ -155,18 +162,20 @@ impl Applied {
 pub(crate) async fn apply(policies: &[Arc<Policy>], held: Isolated) -> Result<Applied, Error> {
     let (policies, has_bridge_family) = (policies.to_vec(), has_bridge_family().await);
     let translate = move || {
-        let (mut table, cut) = rules::table(&policies, &held);
+        let isolated = &rules::isolated(&policies) | &held;
+        let (mut table, cut) = rules::table(&policies, &isolated);
         if has_bridge_family {
             table += &removal(BRIDGE_TABLE);
-            table += &rules::bridge_table(&(&rules::isolated(&policies) | &held));
+            table += &rules::bridge_table(&isolated);
         }
         let cut: Vec<String> = cut.into_iter().map(str::to_owned).collect();
         (removal(TABLE) + &table, cut, held)
     };
-    let (script, cut, held) = spawn_blocking(translate).await?;
-    let version = version_chain(TABLE);
-    execute(&format!("{script}add chain {version}\n")).await?;
-    Ok(Applied { cut, version, held })
+    let (mut script, cut, held) = spawn_blocking(translate).await?;
+    let (version, bridge_version) = (version_chain(TABLE), has_bridge_family.then(|| version_chain(BRIDGE_TABLE)));
+    script.extend(bridge_version.iter().chain([&version]).map(|chain| format!("add chain {chain}\n")));
+    execute(&script).await?;
+    Ok(Applied { cut, version, bridge_version, held })
 }
 
 /// As [`apply`], but no policy applies to the sandbox of another namespace, and held addresses stay isolated.

@@ -118,6 +118,16 @@ done
 echo "node: $(lengths), peer: $(lengths ip netns exec peer)"
 "#;
 
+const VXLAN_FROM_POD: &str = r#"
+for attempt in $(seq 600); do
+    send pod 192.0.2.2/8472 12
+    send pod 192.0.2.2/1 20
+    case "$(lengths ip netns exec peer)" in *20) break ;; esac
+    sleep 0.1
+done
+echo "peer: $(lengths ip netns exec peer)"
+"#;
+
 const DNS_QUERIES: &str = r#"
 ip link set lo up
 ip address add 169.254.53.53/32 dev lo
@@ -151,11 +161,14 @@ echo "node: $(lengths)"
 
 /// Runs a script after [`NODE_BETWEEN_POD_AND_PEER`], and compares its output.
 fn check_packets(script: &str, wanted: &str) {
+    check_packets_with(&[Peer { needs_vxlan: true, ..peer("192.0.2.2", "10.42.1.0/24") }], script, wanted);
+}
+
+fn check_packets_with(peers: &[Peer], script: &str, wanted: &str) {
     if std::env::var_os("RAFTSMAN_E2E_NO_CONTAINERS").is_some() || !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: network namespaces need root");
     }
-    let other = Peer { needs_vxlan: true, ..peer("192.0.2.2", "10.42.1.0/24") };
-    let rules = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), &[other], &[], &[]).rules;
+    let rules = Plan::new(&peer("192.0.2.1", "10.42.0.0/24"), peers, &[], &[]).rules;
     let (mut shell, script) = (std::process::Command::new("unshare"), format!("{NODE_BETWEEN_POD_AND_PEER}{script}"));
     let output = shell.args(["--net", "--mount", "sh", "-ec", &script, &rules]).output().unwrap();
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
@@ -165,6 +178,26 @@ fn check_packets(script: &str, wanted: &str) {
 #[test]
 fn translated_flows_between_nodes_cannot_use_the_port_of_vxlan() {
     check_packets(TRANSLATED_VXLAN, "node: 20, peer: 21\n");
+}
+
+#[test]
+fn a_pod_cannot_send_vxlan_to_a_node_that_its_own_node_does_not_know_yet() {
+    check_packets_with(&[], VXLAN_FROM_POD, "peer: 20\n");
+}
+
+#[tokio::test]
+async fn all_nodes_are_read_from_a_watch_and_not_from_a_list() {
+    let (sender, mut queries) = tokio::sync::mpsc::channel(1);
+    let server = tower::service_fn(move |request: axum::http::Request<kube::client::Body>| {
+        sender.try_send(request.uri().to_string()).unwrap();
+        std::future::pending::<Result<axum::http::Response<kube::client::Body>, io::Error>>()
+    });
+    let peers = super::Peers::All(kube::Client::new(server, "default"));
+    let query = tokio::select! {
+        () = super::follow(peers, "own".to_owned(), Default::default()) => panic!("the watch has ended"),
+        query = queries.recv() => query.unwrap(),
+    };
+    assert!(query.contains("sendInitialEvents=true"), "{query}");
 }
 
 #[test]

@@ -43,9 +43,8 @@ pub(crate) type Isolated = BTreeSet<(Direction, IpAddr)>;
 /// entries although `forward` drops them, and packets in the other direction would then count as established. On other bridges than
 /// that of the pods, this concerns only packets with the address of an isolated pod, which any machine there can forge.
 ///
-/// Also returns the namespaces whose last rules are left out because of their limit.
-pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String, Vec<&'a str>) {
-    let isolated = &isolated(policies) | held;
+/// `isolated` must include [`isolated`] of the policies. Also returns the namespaces whose last rules are left out because of their limit.
+pub(super) fn table<'a>(policies: &'a [Arc<Policy>], isolated: &Isolated) -> (String, Vec<&'a str>) {
     let mut namespaces: BTreeMap<&str, Vec<&Policy>> = BTreeMap::new();
     for policy in policies {
         namespaces.entry(policy.namespace.as_str()).or_default().push(policy.as_ref());
@@ -57,9 +56,9 @@ pub(super) fn table<'a>(policies: &'a [Arc<Policy>], held: &Isolated) -> (String
         }
     }
     let sets = builder.declarations;
-    let from_pod = builder.from_pod + &isolating(&isolated, Direction::Egress, "saddr");
-    let to_pod = builder.to_pod + &isolating(&isolated, Direction::Ingress, "daddr");
-    let from_or_to_isolated = dropping_from_and_to(&isolated);
+    let from_pod = builder.from_pod + &isolating(isolated, Direction::Egress, "saddr");
+    let to_pod = builder.to_pod + &isolating(isolated, Direction::Ingress, "daddr");
+    let from_or_to_isolated = dropping_from_and_to(isolated);
     let to_all = if to_pod.is_empty() { "" } else { "iifname raftsman0 jump to-all" };
     // A pod without an IPv6 address has no rule against forged sources. Its only other route is that for multicast.
     let has_ipv6 = isolated.iter().any(|(_, address)| address.is_ipv6());

@@ -54,6 +54,15 @@ fn saved_rules_of_policies_are_detected_after_a_reload() {
 }
 
 #[test]
+fn the_removal_of_only_the_bridge_table_is_detected() {
+    let Some(lab) = Lab::new("removed-bridge") else { return };
+    let applied = lab.block_on(firewall::apply(&[], [].into())).unwrap();
+    assert!(lab.block_on(applied.is_intact()));
+    lab.shell("nft delete table bridge raftsman-policy");
+    assert!(!lab.block_on(applied.is_intact()));
+}
+
+#[test]
 fn the_link_of_the_node_and_its_routes_are_restored() {
     let Some(lab) = Lab::new("link") else { return };
     let mut node = Node::new(&lab, Mode::Nftables);
