@@ -132,9 +132,10 @@ impl Matching {
     }
 }
 
-/// Removes the scheme from the key of a credential, and the version of the registry's API from the beginning of its path.
+/// Removes the scheme from the key of a credential, and the version of the registry's API from the beginning of its path. A final
+/// slash stays in a path, so that `team/` does not match `team-other`.
 fn normalize_key(key: &str) -> String {
-    let key = key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+    let key = key.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = key.split_once('/').unwrap_or((key, ""));
     let (first, rest) = path.split_once('/').unwrap_or((path, ""));
     let path = if matches!(first, "v1" | "v2") { rest } else { path };
@@ -146,12 +147,13 @@ pub(crate) fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or(image);
     let is_host = |first: &str| first.contains(['.', ':']) || first.bytes().any(|byte| byte.is_ascii_uppercase());
     let (registry, repository) = match name.split_once('/') {
-        Some((first, rest)) if is_host(first) || first == "localhost" => (first, rest.to_owned()),
-        Some(_) => (DEFAULT_REGISTRY, name.to_owned()),
-        None => (DEFAULT_REGISTRY, format!("library/{name}")),
+        Some(("index.docker.io", rest)) => (DEFAULT_REGISTRY, rest),
+        Some((first, rest)) if is_host(first) || first == "localhost" => (first, rest),
+        _ => (DEFAULT_REGISTRY, name),
     };
     let repository = repository.split(':').next().unwrap_or_default();
-    format!("{registry}/{repository}")
+    let library = if registry == DEFAULT_REGISTRY && !repository.contains('/') { "library/" } else { "" };
+    format!("{registry}/{library}{repository}")
 }
 
 /// True if the key of a credential matches a repository. Host names are compared label by label, where `*` matches any
@@ -276,6 +278,22 @@ mod tests {
             ("registry.test/team/v2", "registry.test/team/web", false),
         ] {
             assert_eq!(names(image, &json!({key: {"username": "u"}})).len(), usize::from(is_used), "{key} {image}");
+        }
+    }
+
+    #[test]
+    fn a_final_slash_limits_a_key_to_the_repositories_below_it() {
+        let auths = json!({"registry.test/team/": {"username": "u"}});
+        assert_eq!(
+            ["team/web", "team-other/web"].map(|path| names(&format!("registry.test/{path}"), &auths).len()),
+            [1, 0]
+        );
+    }
+
+    #[test]
+    fn all_spellings_of_an_image_of_docker_hub_have_one_repository() {
+        for image in ["web:1", "library/web", "docker.io/web", "index.docker.io/web:1", "index.docker.io/library/web"] {
+            assert_eq!(repository(image), "docker.io/library/web", "{image}");
         }
     }
 

@@ -93,9 +93,10 @@ fn annotated_app_armor(pod: &Pod, container: &Container) -> Option<Profile> {
 
 fn profile(kind: &str, path: String) -> Profile {
     match kind {
-        "RuntimeDefault" => Profile::RuntimeDefault,
+        "Unconfined" => Profile::Unconfined,
         "Localhost" => Profile::Localhost(path),
-        _ => Profile::Unconfined,
+        // Also for a misspelled type in a static pod, which the API server has not validated.
+        _ => Profile::RuntimeDefault,
     }
 }
 
@@ -240,6 +241,14 @@ mod tests {
         assert_eq!(selected(&pod), Some(Profile::Localhost("strict".to_owned())));
         pod.metadata.resource_version = Some("1".to_owned());
         assert_eq!(selected(&pod), None, "a pod of the API server");
+    }
+
+    #[test]
+    fn an_unknown_type_of_profile_does_not_make_a_container_unconfined() {
+        let misspelled = json!({"type": "runtimeDefault"});
+        let pod = pod(json!({"seccompProfile": misspelled, "appArmorProfile": misspelled}), "BestEffort");
+        let selected = security(&pod, &container(json!({})), Path::new("/r"));
+        assert_eq!((selected.seccomp, selected.app_armor), (Profile::RuntimeDefault, Some(Profile::RuntimeDefault)));
     }
 
     #[test]
