@@ -22,6 +22,7 @@ use crate::options::{Options, Real};
 use crate::pods::admission;
 use crate::pods::decoded::Decoded;
 use crate::pods::observed::uid;
+use crate::pods::overdue::OverduePods;
 use crate::pods::roster::Roster;
 use crate::pods::stored;
 use crate::pods::unsupported::Rejection;
@@ -126,6 +127,7 @@ async fn start_agent(
     }
     let cgroups = managers::cgroups(&options, runtime.as_ref()).await?;
     let (samples, (state, states)) = (Samples::default(), watch::channel(State::default()));
+    let overdue = OverduePods::default();
     if let Some(server) = &options.server {
         let backend = Backend {
             client: client.clone(),
@@ -134,6 +136,7 @@ async fn start_agent(
             samples: samples.clone(),
             node_name: options.node_name.clone(),
             logs: options.real.as_ref().map(Real::logs).unwrap_or_default(),
+            overdue: overdue.clone(),
         };
         let restrictions = options.real.as_ref().map(|real| real.kubelet.restrictions).unwrap_or_default();
         options.server_port = server::start(server, restrictions, backend, supervisor).await?.port();
@@ -180,6 +183,7 @@ async fn start_agent(
         runtime_name: version.name,
         roster: Roster::new(options.real.as_ref().map(|real| real.kubelet.hardware.pinned()).unwrap_or_default()),
         cgroups,
+        overdue,
         state,
     });
     addresses::start(&shared, supervisor);
@@ -485,4 +489,4 @@ fn is_admitted(pod: &Pod) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

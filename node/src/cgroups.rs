@@ -91,7 +91,7 @@ impl Cgroups {
 
     /// Removes the cgroup of a pod whose containers have ended.
     pub(crate) async fn remove_pod(&self, uid: &str, roster: &Roster) -> io::Result<()> {
-        for name in ["Guaranteed", "Burstable", "BestEffort"].map(|class| self.pod(class, uid)) {
+        for name in self.possible_names(uid) {
             let (hierarchy, path) = (self.hierarchy.clone(), self.path(&name));
             if self.driver == CgroupDriver::Systemd && hierarchy.folder("memory", &path).exists() {
                 systemd::stop(&name).await?;
@@ -99,6 +99,12 @@ impl Cgroups {
             blocking(move || hierarchy.remove(&path)).await?;
         }
         self.weigh_burstable(roster).await
+    }
+
+    /// Sends SIGKILL to all processes of a pod, including its sandbox.
+    pub(crate) async fn kill_pod(&self, uid: &str) -> io::Result<()> {
+        let (hierarchy, paths) = (self.hierarchy.clone(), self.possible_names(uid).map(|name| self.path(&name)));
+        blocking(move || paths.iter().try_for_each(|path| hierarchy.kill(path))).await
     }
 
     /// The usage of all pods together.
@@ -146,6 +152,11 @@ impl Cgroups {
 
     fn pod(&self, class: &str, uid: &str) -> Name {
         [self.class(class), vec![format!("pod{uid}")]].concat()
+    }
+
+    /// The names of a pod's cgroup in all QoS classes.
+    fn possible_names(&self, uid: &str) -> [Name; 3] {
+        ["Guaranteed", "Burstable", "BestEffort"].map(|class| self.pod(class, uid))
     }
 
     fn path(&self, name: &Name) -> String {

@@ -13,6 +13,8 @@ use crate::cgroups::{Cgroups, Usage};
 use crate::image_gc::Collector;
 use crate::node::state::Pressure;
 use crate::pods::observed::{reported, uid};
+use crate::pods::overdue::enforce_stop;
+use crate::pods::plan::PodFailure;
 use crate::pods::resources::is_critical;
 use crate::pods::worker::Shared;
 use crate::stats::machine::{self, FileSystem, Level};
@@ -183,8 +185,15 @@ async fn evict(shared: &Arc<Shared>, policy: &Policy, shortage: &Shortage, mut c
     }
     let failure = shortage.failure(policy, &pod, &used);
     tracing::warn!(pod = pod.metadata.name, namespace = pod.metadata.namespace, "evicting a pod: {}", failure.message);
-    let limit = CLEAN_UP_MAX + Duration::from_secs(failure.grace_seconds.unwrap_or(0).unsigned_abs());
-    if tokio::time::timeout(limit, shared.roster.terminate(uid(&pod), failure)).await.is_err() {
+    terminate(shared, &pod, failure).await;
+}
+
+/// Lets the worker stop an evicted pod, and waits for that for a limited time.
+pub(crate) async fn terminate(shared: &Shared, pod: &Pod, failure: PodFailure) {
+    let grace = Duration::from_secs(failure.grace_seconds.unwrap_or(0).unsigned_abs());
+    // The worker enforces the stop too, but it may be waiting for another call of the runtime.
+    let stop = enforce_stop(shared, uid(pod), grace, shared.roster.terminate(uid(pod), failure));
+    if tokio::time::timeout(grace + CLEAN_UP_MAX, stop).await.is_err() {
         tracing::warn!(pod = pod.metadata.name, "an evicted pod did not stop in time");
     }
 }

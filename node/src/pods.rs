@@ -7,6 +7,7 @@ pub(crate) mod decoded;
 pub(crate) mod ephemeral;
 pub(crate) mod image_name;
 pub mod observed;
+pub(crate) mod overdue;
 pub mod plan;
 pub(crate) mod resize;
 pub(crate) mod resources;

@@ -72,6 +72,7 @@ pub struct Backend {
     pub node_name: String,
     /// Empty for simulated nodes.
     pub logs: LogFolders,
+    pub overdue: crate::pods::overdue::OverduePods,
 }
 
 /// Starts the server and returns its address.

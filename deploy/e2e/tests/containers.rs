@@ -119,6 +119,8 @@ const SCENARIOS: &[Scenario] = &[
     ("huge termination message", attacks::a_huge_termination_message_is_cut),
     ("folder name that is not UTF-8", attacks::a_folder_name_that_is_not_utf_8_does_not_block_other_pods),
     ("forged SPDY frame", attacks::a_forged_spdy_frame_does_not_reach_the_runtime),
+    ("blocked stop: shim", attacks::a_pod_whose_shim_hangs_is_stopped),
+    ("blocked stop: attach", attacks::a_pod_is_stopped_although_a_client_of_attach_does_not_read),
     ("files that the runtime mounts", attacks::files_that_the_runtime_mounts_count_for_the_storage_limit),
     ("links in a mount path", attacks::links_in_a_mount_path_do_not_make_a_volume_writable),
     ("forced deletion", updates::a_forced_deletion_removes_the_pod_immediately_and_then_its_container),

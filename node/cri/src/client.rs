@@ -45,6 +45,8 @@ pub(crate) mod proto {
 const CALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// Time limit for creating a sandbox, which includes its network. Like kubelet, twice the normal limit.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+/// Time limit for changing the resources of a container. containerd lists no containers meanwhile, also not those of other pods.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time limit of any call, because a pod may request any grace period.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Message of Go's context when a time limit is over.
@@ -482,9 +484,18 @@ impl Runtime for Client {
     }
 
     async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()> {
+        // A tenant can make the shim of its pod hang. This call needs the shim too, but blocks nothing else while it waits.
+        let request = proto::ContainerStatsRequest { container_id: id.to_owned() };
+        let check = call(request, CALL_TIMEOUT, async |call| self.runtime().container_stats(call).await);
+        // Only its duration counts. At the deadline of a call, containerd responds with an unrelated error.
+        if tokio::time::timeout(UPDATE_TIMEOUT, check).await.is_err() {
+            return Err(error(Status::deadline_exceeded(EXPIRED)));
+        }
         let linux = Some(convert::resources(resources));
         let request = proto::UpdateContainerResourcesRequest { container_id: id.to_owned(), linux };
-        call(request, CALL_TIMEOUT, async |call| self.runtime().update_container_resources(call).await).await.map(drop)
+        call(request, UPDATE_TIMEOUT, async |call| self.runtime().update_container_resources(call).await)
+            .await
+            .map(drop)
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {

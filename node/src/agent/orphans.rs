@@ -320,6 +320,7 @@ pub(super) mod tests {
             runtime_name: String::new(),
             roster: Default::default(),
             cgroups: None,
+            overdue: Default::default(),
             state: Default::default(),
         }
     }

@@ -47,7 +47,7 @@ fn node() -> Value {
 
 /// Creates a sandbox for the pod with this UID, and starts containers of these names in it. Equal names are attempts of
 /// the same container.
-async fn run_containers(runtime: &FaultyRuntime, uid: &str, names: &[&str], image: &str) {
+pub(crate) async fn run_containers(runtime: &FaultyRuntime, uid: &str, names: &[&str], image: &str) {
     let sandbox = SandboxConfig { uid: uid.to_owned(), ..SandboxConfig::default() };
     let sandbox_id = runtime.inner.run_pod_sandbox(&sandbox).await.unwrap();
     for (number, name) in names.iter().enumerate() {

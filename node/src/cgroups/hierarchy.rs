@@ -1,6 +1,8 @@
 //! Creates, limits and removes cgroups through the files of cgroup v2 or v1.
 
 use crate::pods::resources::{CPU_PERIOD_MICROSECONDS, Size};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -67,6 +69,23 @@ impl Hierarchy {
             }
             set("memory.limit_in_bytes", or(size.memory_limit, "-1"))
         }
+    }
+
+    /// Sends SIGKILL to the processes in a cgroup and below it. Continues after an error, and returns the first one.
+    pub(super) fn kill(&self, path: &str) -> io::Result<()> {
+        let (mut left, mut outcome) = (vec![self.folder("memory", path)], Ok(()));
+        while let Some(folder) = left.pop() {
+            left.extend(folders(&folder));
+            // The cgroup may not exist, or no longer. A process in another PID namespace than the agent's has the ID 0.
+            let listed = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+            for pid in listed.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
+                match kill_process(pid, Signal::KILL) {
+                    Ok(()) | Err(Errno::SRCH) => {}
+                    Err(error) => outcome = outcome.and(Err(at(&folder)(error.into()))),
+                }
+            }
+        }
+        outcome
     }
 
     /// Removes a cgroup without processes, and its children. With cgroup v1 the runtime has created it for all controllers.

@@ -4,9 +4,13 @@ use super::Hardware;
 use super::layout::{Cpus, format_list};
 use super::topology::mask_of;
 use crate::pods::observed::uid;
+use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use node_cri::{ContainerState, Error, LABEL_POD_UID, Resources, Runtime};
 use std::collections::BTreeMap;
+
+/// Containers that are updated at the same time, so that a few whose updates hang do not delay the others.
+const UPDATES_MAX: usize = 8;
 
 impl Hardware {
     /// Sets the CPUs and NUMA nodes of a container. Exclusive CPUs need no quota, which could only throttle the container by mistake.
@@ -52,17 +56,20 @@ impl Hardware {
         let mut running = runtime.list_containers(None).await?;
         running.retain(|one| one.state == ContainerState::Running);
         applied.retain(|id, _| running.iter().any(|one| one.id == *id));
-        let mut result = Ok(());
-        for one in running {
-            let Some(pod_uid) = one.labels.get(LABEL_POD_UID) else { continue };
-            let wanted = format_list(self.exclusive_cpus(pod_uid, &one.name).as_ref().unwrap_or(shared));
-            if applied.get(&one.id) == Some(&wanted) {
-                continue;
-            }
+        let wanted = running.into_iter().filter_map(|one| {
+            let own = self.exclusive_cpus(one.labels.get(LABEL_POD_UID)?, &one.name);
+            Some((one.id, format_list(own.as_ref().unwrap_or(shared))))
+        });
+        let outdated: Vec<_> = wanted.filter(|(id, cpus)| applied.get(id) != Some(cpus)).collect();
+        let updates = stream::iter(outdated).map(|(id, cpus)| async move {
             // The runtime keeps the values of fields that are not set.
-            let resources = Resources { cpuset_cpus: wanted.clone(), ..Resources::default() };
-            match runtime.update_container_resources(&one.id, &resources).await {
-                Ok(()) => drop(applied.insert(one.id.clone(), wanted)),
+            let resources = Resources { cpuset_cpus: cpus.clone(), ..Resources::default() };
+            runtime.update_container_resources(&id, &resources).await.map(|()| (id, cpus))
+        });
+        let (mut updates, mut result) = (updates.buffer_unordered(UPDATES_MAX), Ok(()));
+        while let Some(updated) = updates.next().await {
+            match updated {
+                Ok((id, cpus)) => drop(applied.insert(id, cpus)),
                 Err(error) => result = Err(error),
             }
         }

@@ -3,14 +3,14 @@
 //! A log that is too long is renamed, with the time in its new name, and the runtime continues in a new file. Older files
 //! are compressed, and only the newest are kept. `kubectl logs` shows the current file only.
 //!
-//! One task rotates all logs. When a check has taken longer than its period, it compresses no further files.
+//! One task renames and compresses all logs. When a check has taken longer than its period, it compresses no further files.
 
 use super::folders::{LogFolders, pod_uid};
 use crate::files::{self, tree};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use jiff::Timestamp;
-use node_cri::{ContainerState, Runtime};
+use node_cri::{ContainerState, ErrorKind, Runtime};
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
 use std::io;
@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::task::JoinMap;
 
 /// Time between two checks (kubelet: `containerLogMonitorInterval`).
 const PERIOD: Duration = Duration::from_secs(10);
@@ -38,61 +39,104 @@ const COMPRESSED_MODE: u32 = 0o640;
 
 /// Checks the logs of this node periodically and rotates those that are too long.
 pub async fn run(folders: LogFolders, runtime: Arc<dyn Runtime>) {
-    let (mut searched, mut ended) = (Instant::now(), HashSet::new());
+    let (mut rotation, mut searched) = (Rotation::new(runtime), Instant::now());
     loop {
         tokio::time::sleep(PERIOD).await;
+        while rotation.reopening.try_join_next().is_some() {}
         if searched.elapsed() >= REOPEN_PERIOD {
-            reopen_deleted(runtime.as_ref()).await;
+            rotation.reopen_deleted().await;
             searched = Instant::now();
         }
         let folders = folders.clone();
         let long = tokio::task::spawn_blocking(move || too_long(&folders, LOG_BYTES_MAX)).await;
-        ended = rotate_all(runtime.as_ref(), long.unwrap_or_default(), &ended).await;
+        rotation.rotate_all(long.unwrap_or_default()).await;
     }
 }
 
-/// Rotates the logs of running containers, and returns the others. Logs in `ended` are skipped, because they have not grown since the
-/// last call. `long` must be grouped by pod.
-async fn rotate_all(runtime: &dyn Runtime, long: Vec<Log>, ended: &HashSet<Log>) -> HashSet<Log> {
-    let (mut still_ended, long): (Vec<_>, Vec<_>) = long.into_iter().partition(|log| ended.contains(log));
-    let compress_until = Instant::now() + PERIOD;
-    for logs in long.chunk_by(|one, next| one.pod_uid == next.pod_uid) {
-        // Listed once per pod, because a list makes one call to the runtime for each container.
-        let containers = match runtime.list_containers(Some(&logs[0].pod_uid)).await {
-            Ok(containers) => containers,
-            Err(error) => {
-                tracing::warn!(uid = logs[0].pod_uid, %error, "failed to list the containers of a pod to rotate their logs");
-                continue;
-            }
-        };
-        let running = containers.iter().filter(|one| one.state == ContainerState::Running);
-        let running: HashMap<_, _> = running.map(|one| (Path::new(&one.log_path), &one.id)).collect();
-        for log in logs {
-            let Some(id) = running.get(log.path.as_path()) else {
-                still_ended.push(log.clone());
-                continue;
+struct Rotation {
+    runtime: Arc<dyn Runtime>,
+    /// The long logs of the last check whose containers did not run. They are skipped until they grow.
+    ended: HashSet<Log>,
+    /// Calls of the runtime by container ID. They have tasks of their own, because containerd blocks such a call while a client of
+    /// `attach` does not read.
+    reopening: JoinMap<String, ()>,
+}
+
+impl Rotation {
+    fn new(runtime: Arc<dyn Runtime>) -> Self {
+        Self { runtime, ended: HashSet::new(), reopening: JoinMap::new() }
+    }
+
+    /// Rotates the logs of running containers. `long` must be grouped by pod.
+    async fn rotate_all(&mut self, long: Vec<Log>) {
+        let (still_ended, long): (Vec<_>, Vec<_>) = long.into_iter().partition(|log| self.ended.contains(log));
+        self.ended = still_ended.into_iter().collect();
+        let compress_until = Instant::now() + PERIOD;
+        for logs in long.chunk_by(|one, next| one.pod_uid == next.pod_uid) {
+            // Listed once per pod, because a list makes one call to the runtime for each container.
+            let containers = match self.runtime.list_containers(Some(&logs[0].pod_uid)).await {
+                Ok(containers) => containers,
+                Err(error) => {
+                    tracing::warn!(uid = logs[0].pod_uid, %error, "failed to list the containers of a pod to rotate their logs");
+                    continue;
+                }
             };
-            if let Err(error) = rotate(runtime, id, &log.path, compress_until).await {
-                tracing::warn!(log = %log.path.display(), error, "failed to rotate the log of a container");
+            let running = containers.iter().filter(|one| one.state == ContainerState::Running);
+            let running: HashMap<_, _> = running.map(|one| (Path::new(&one.log_path), &one.id)).collect();
+            for log in logs {
+                let Some(id) = running.get(log.path.as_path()) else {
+                    self.ended.insert(log.clone());
+                    continue;
+                };
+                if let Err(error) = self.rotate(id, &log.path, compress_until).await {
+                    tracing::warn!(log = %log.path.display(), %error, "failed to rotate the log of a container");
+                }
             }
         }
     }
-    still_ended.into_iter().collect()
-}
 
-/// Makes the runtime create the missing logs of running containers. It would keep writing to the deleted files, without rotation.
-async fn reopen_deleted(runtime: &dyn Runtime) {
-    // The watch of the runtime reports a failing list.
-    for container in runtime.list_containers(None).await.unwrap_or_default() {
-        let log = container.log_path.as_str();
-        if container.state != ContainerState::Running || log.is_empty() {
-            continue;
+    /// Renames the log of a running container, and begins to reopen it.
+    async fn rotate(&mut self, container_id: &str, log: &Path, compress_until: Instant) -> io::Result<()> {
+        if !self.reopening.contains_key(container_id) {
+            let path = log.to_owned();
+            let renamed = tokio::task::spawn_blocking(move || rename_log(&path, Timestamp::now(), compress_until));
+            self.begin_reopening(container_id, log, Some(renamed.await??));
         }
-        let is_missing =
-            tokio::fs::symlink_metadata(log).await.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        if is_missing && let Err(error) = runtime.reopen_container_log(&container.id).await {
-            tracing::warn!(log, %error, "failed to reopen the deleted log of a container");
+        Ok(())
+    }
+
+    /// Makes the runtime create the missing logs of running containers. It would keep writing to the deleted files, without rotation.
+    async fn reopen_deleted(&mut self) {
+        // The watch of the runtime reports a failing list.
+        for container in self.runtime.list_containers(None).await.unwrap_or_default() {
+            let log = container.log_path.as_str();
+            if container.state != ContainerState::Running
+                || log.is_empty()
+                || self.reopening.contains_key(&container.id)
+            {
+                continue;
+            }
+            if tokio::fs::symlink_metadata(log).await.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+                self.begin_reopening(&container.id, Path::new(log), None);
+            }
         }
+    }
+
+    /// Asks the runtime for a new file at `log`. `renamed` is the file to which it writes so far, unless that was deleted.
+    fn begin_reopening(&mut self, container_id: &str, log: &Path, renamed: Option<PathBuf>) {
+        let (runtime, id, log) = (Arc::clone(&self.runtime), container_id.to_owned(), log.to_owned());
+        self.reopening.spawn(id.clone(), async move {
+            let Err(error) = runtime.reopen_container_log(&id).await else { return };
+            tracing::warn!(log = %log.display(), %error, "failed to reopen the log of a container");
+            // containerd creates the new file before it blocks, and switches to it later although the call has timed out.
+            let will_switch =
+                error.kind == ErrorKind::DeadlineExceeded && tokio::fs::symlink_metadata(&log).await.is_ok();
+            if let Some(renamed) = renamed.filter(|_| !will_switch)
+                && let Err(error) = tokio::fs::rename(renamed, &log).await
+            {
+                tracing::warn!(log = %log.display(), %error, "failed to restore the name of a log");
+            }
+        });
     }
 }
 
@@ -121,17 +165,6 @@ fn too_long(folders: &LogFolders, bytes_max: u64) -> Vec<Log> {
         }
     }
     found
-}
-
-/// Rotates the log of a running container.
-async fn rotate(runtime: &dyn Runtime, container_id: &str, log: &Path, compress_until: Instant) -> Result<(), String> {
-    let path = log.to_owned();
-    let moved = tokio::task::spawn_blocking(move || rename_log(&path, Timestamp::now(), compress_until)).await;
-    let moved = moved.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let Err(error) = runtime.reopen_container_log(container_id).await else { return Ok(()) };
-    // The runtime still writes to the renamed file: restore its name.
-    tokio::fs::rename(&moved, log).await.map_err(|error| error.to_string())?;
-    Err(error.to_string())
 }
 
 /// Removes the oldest rotated files, compresses the others until `compress_until`, and renames the current log. Returns its new path.
@@ -207,7 +240,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 mod tests {
     use super::*;
     use crate::testing::file_names;
-    use crate::testing::runtime::FaultyRuntime;
+    use crate::testing::runtime::{Fault, FaultyRuntime};
     use flate2::read::GzDecoder;
     use node_cri::{ContainerConfig, SandboxConfig};
     use std::io::Read;
@@ -259,12 +292,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_deleted_log_of_a_running_container_is_reopened() {
         let root = tempfile::tempdir().unwrap();
-        let (mut runtime, pod) = (FaultyRuntime::new(), SandboxConfig::default());
-        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
-        let container = runtime.create_container(&sandbox, &ContainerConfig::default(), &pod).await.unwrap();
-        runtime.start_container(&container).await.unwrap();
-        fs::write(root.path().join("present.log"), "").unwrap();
-        for (name, is_reopened) in [("present.log", false), ("deleted.log", true)] {
+        let (mut runtime, _) = running_with_log(root.path()).await;
+        for (name, is_reopened) in [("0.log", false), ("deleted.log", true)] {
             runtime.log_path = root.path().join(name).display().to_string();
             let checks = run(LogFolders::new(root.path(), None), Arc::new(runtime.clone()));
             tokio::time::timeout(Duration::from_secs(90), checks).await.unwrap_err();
@@ -299,27 +328,65 @@ mod tests {
     #[tokio::test]
     async fn the_log_of_an_ended_container_is_checked_again_only_if_it_has_grown() {
         let runtime = FaultyRuntime::new();
-        let mut ended = HashSet::new();
+        let mut rotation = Rotation::new(Arc::new(runtime.clone()));
         for (bytes, is_checked) in [(11, true), (11, false), (11, false), (12, true)] {
             runtime.forget_calls();
-            ended = rotate_all(&runtime, vec![Log { pod_uid: "u".into(), path: "0.log".into(), bytes }], &ended).await;
+            rotation.rotate_all(vec![Log { pod_uid: "u".into(), path: "0.log".into(), bytes }]).await;
             assert_eq!(runtime.was_called("list_containers"), is_checked, "{bytes}");
         }
+    }
+
+    /// A runtime with one running container, and its log in `folder`.
+    async fn running_with_log(folder: &Path) -> (FaultyRuntime, Log) {
+        let (mut runtime, pod) = (FaultyRuntime::new(), SandboxConfig::default());
+        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
+        let container = runtime.create_container(&sandbox, &ContainerConfig::default(), &pod).await.unwrap();
+        runtime.start_container(&container).await.unwrap();
+        let path = folder.join("0.log");
+        fs::write(&path, "long").unwrap();
+        runtime.log_path = path.display().to_string();
+        (runtime, Log { pod_uid: pod.uid, path, bytes: 4 })
     }
 
     #[tokio::test]
     async fn the_log_of_a_running_container_is_renamed_and_reopened() {
         let root = tempfile::tempdir().unwrap();
-        let (mut runtime, pod) = (FaultyRuntime::new(), SandboxConfig::default());
-        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
-        let container = runtime.create_container(&sandbox, &ContainerConfig::default(), &pod).await.unwrap();
-        runtime.start_container(&container).await.unwrap();
-        let path = root.path().join("0.log");
-        fs::write(&path, "long").unwrap();
-        runtime.log_path = path.display().to_string();
-        let log = Log { pod_uid: pod.uid, path: path.clone(), bytes: 4 };
-        assert!(rotate_all(&runtime, vec![log], &HashSet::new()).await.is_empty());
-        assert!(runtime.was_called("reopen_container_log") && !path.exists());
+        let (runtime, log) = running_with_log(root.path()).await;
+        let mut rotation = Rotation::new(Arc::new(runtime.clone()));
+        rotation.rotate_all(vec![log.clone()]).await;
+        rotation.reopening.join_next().await;
+        assert!(rotation.ended.is_empty() && runtime.was_called("reopen_container_log") && !log.path.exists());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_whose_log_cannot_be_reopened_does_not_block_the_check() {
+        let root = tempfile::tempdir().unwrap();
+        let (runtime, log) = running_with_log(root.path()).await;
+        runtime.inject("reopen_container_log", Fault::Hangs);
+        let mut rotation = Rotation::new(Arc::new(runtime));
+        for _ in 0..2 {
+            fs::write(&log.path, "long").unwrap();
+            tokio::time::timeout(PERIOD, rotation.rotate_all(vec![log.clone()])).await.expect("the check has ended");
+        }
+        assert!(log.path.exists(), "the log was renamed again while the first call was running");
+    }
+
+    #[tokio::test]
+    async fn a_failed_rotation_is_undone_unless_the_runtime_will_switch_to_a_new_file() {
+        for (fault, is_created, content) in
+            [(Fault::Fails, true, "long"), (Fault::TimesOut, false, "long"), (Fault::TimesOut, true, "new")]
+        {
+            let root = tempfile::tempdir().unwrap();
+            let (runtime, log) = running_with_log(root.path()).await;
+            runtime.inject("reopen_container_log", fault);
+            let mut rotation = Rotation::new(Arc::new(runtime));
+            rotation.rotate_all(vec![log.clone()]).await;
+            if is_created {
+                fs::write(&log.path, "new").unwrap();
+            }
+            rotation.reopening.join_next().await;
+            assert_eq!(fs::read_to_string(&log.path).unwrap(), content, "{fault:?}");
+        }
     }
 
     #[test]

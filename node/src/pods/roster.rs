@@ -111,16 +111,18 @@ impl Roster {
         } else {
             entry.pod = Arc::new(resize::with_resources_of(desired, &entry.pod));
             // A deferred resize waits for its turn in `retry_resizes`.
-            if is_new_request || !matches!(entry.pending, Some((resize::DEFERRED, _))) {
+            if entry.is_active() && (is_new_request || !matches!(entry.pending, Some((resize::DEFERRED, _)))) {
                 allocate(&mut entries, uid(desired), allocatable, &self.1);
             }
         }
     }
 
-    /// Allocates the deferred resizes that fit now, in the order of [`resize::rank`].
+    /// Allocates the deferred resizes that fit now, in the order of [`resize::rank`]. Pods that have ended are skipped: a node can
+    /// have thousands, and each new message would be a write of their status.
     pub(crate) fn retry_resizes(&self, allocatable: &Capacity) {
         let mut entries = self.0.lock();
-        let deferred = entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))));
+        let deferred =
+            entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))) && entry.is_active());
         let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
         deferred.sort_by_cached_key(|pod| resize::rank(pod));
         deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable, &self.1));
@@ -316,6 +318,20 @@ mod tests {
         assert_eq!(state(), (3000, Some("Deferred")));
         roster.set_ended("b");
         assert_eq!(state(), (4000, None));
+    }
+
+    #[test]
+    fn the_resize_of_an_ended_pod_does_not_follow_the_other_pods() {
+        let roster = Roster::default();
+        roster.add(pod("a", "4"), Arc::default());
+        roster.add(pod("b", "2"), Arc::default());
+        roster.retry_resizes(&NODE);
+        let before = roster.get("a").unwrap().pending;
+        assert!(before.is_some());
+        roster.set_ended("a");
+        roster.update(&pod("b", "1"), &NODE);
+        roster.retry_resizes(&NODE);
+        assert_eq!(roster.get("a").unwrap().pending, before);
     }
 
     #[test]

@@ -5,7 +5,7 @@ mod environments;
 mod hardware;
 mod image_volumes;
 mod images;
-mod interrupted;
+pub(crate) mod interrupted;
 mod isolation;
 mod last_resize;
 mod pace;

@@ -3,9 +3,10 @@
 use super::{configure_containerd, run_containerd};
 use crate::agent::StartError;
 use crate::cgroups;
+use crate::pods::worker::interrupted;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
-use node_cri::supervise::{Containerd, Tools};
+use node_cri::supervise::Tools;
 use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,22 +27,30 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
     let runtime = Client::connect(&containerd.socket());
     let supervisor = Supervisor::new();
     run_containerd(&containerd, &supervisor);
-    let stopped = stop_all(&containerd, &runtime).await;
+    let root = directory.parent().unwrap_or(directory);
+    let stopped = async {
+        containerd.ready(&runtime).await?;
+        stop_all(root, &runtime, runtime.ready_sandboxes().await?).await
+    };
+    let stopped = stopped.await;
     supervisor.shut_down();
     let late = supervisor.wait(STOP_MAX).await;
     if !late.is_empty() {
         tracing::warn!(?late, "containerd did not stop in time");
     }
     let stopped = stopped?;
-    if let Some(Err(error)) = directory.parent().map(cgroups::remove_all) {
+    if let Err(error) = cgroups::remove_all(root) {
         tracing::warn!(%error, "failed to remove the cgroups of the node");
     }
     Ok(stopped)
 }
 
-async fn stop_all(containerd: &Containerd, runtime: &Client) -> Result<usize, Error> {
-    containerd.ready(runtime).await?;
-    let sandboxes = with_processes(runtime.ready_sandboxes().await?, runtime.list_containers(None).await?);
+/// `root` is the agent's folder, and `ready` has the IDs of the ready sandboxes.
+async fn stop_all(root: &Path, runtime: &dyn Runtime, ready: Vec<String>) -> Result<usize, Error> {
+    let containers = runtime.list_containers(None).await?;
+    // Otherwise a program that exits with 0 on SIGTERM would complete its Job.
+    interrupted::record_without_agent(root, containers.iter().filter(|one| one.state == ContainerState::Running));
+    let sandboxes = with_processes(ready, containers);
     let stops = sandboxes.iter().map(|(sandbox, containers)| stop(runtime, sandbox, containers));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>, Error>>()?;
     Ok(sandboxes.len())
@@ -59,7 +68,7 @@ fn with_processes(ready: Vec<String>, containers: Vec<ContainerStatus>) -> BTree
     sandboxes
 }
 
-async fn stop(runtime: &Client, sandbox: &str, containers: &[String]) -> Result<(), Error> {
+async fn stop(runtime: &dyn Runtime, sandbox: &str, containers: &[String]) -> Result<(), Error> {
     try_join_all(containers.iter().map(|id| runtime.stop_container(id, GRACE))).await?;
     runtime.stop_pod_sandbox(sandbox).await
 }
@@ -81,5 +90,23 @@ mod tests {
         assert_eq!(with_processes(Vec::new(), containers), [(id, vec![container.clone()])].into());
         runtime.crash(&container, 1);
         assert!(with_processes(Vec::new(), runtime.list_containers(None).await.unwrap()).is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_stopped_containers_are_recorded_as_interrupted() {
+        let (root, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Options::default()));
+        let pod = SandboxConfig { uid: "u".to_owned(), ..SandboxConfig::default() };
+        let sandbox = runtime.run_pod_sandbox(&pod).await.unwrap();
+        let mut ids = BTreeMap::new();
+        for name in ["a", "b", "completed"] {
+            let labels = [(node_cri::LABEL_POD_UID.to_owned(), pod.uid.clone())].into();
+            let config = ContainerConfig { name: name.to_owned(), labels, ..ContainerConfig::default() };
+            let id = runtime.create_container(&sandbox, &config, &pod).await.unwrap();
+            runtime.start_container(&id).await.unwrap();
+            ids.insert(name.to_owned(), id);
+        }
+        runtime.crash(&ids.remove("completed").unwrap(), 0);
+        stop_all(root.path(), &runtime, vec![sandbox]).await.unwrap();
+        assert_eq!(crate::records::read(&root.path().join("pods/u/interrupted.json")), Some(ids));
     }
 }

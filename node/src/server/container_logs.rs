@@ -265,6 +265,7 @@ pub(crate) mod tests {
             samples: Default::default(),
             node_name: "node".to_owned(),
             logs: Default::default(),
+            overdue: Default::default(),
         }
     }
 }

@@ -54,17 +54,26 @@ async fn serve(
     let stream = parse(head.uri.path(), &query).map_err(|message| (StatusCode::BAD_REQUEST, message))?;
     let upgraded = head.extensions.remove::<OnUpgrade>();
     let upgraded = upgraded.ok_or_else(|| (StatusCode::BAD_REQUEST, "Upgrade request required".to_owned()))?;
+    let overdue = backend.overdue.clone();
     let start = async {
-        let id = find(&backend, &names).await?;
-        open(&finisher, async move { backend.runtime.stream_url(&id, &stream).await }, head).await
+        let (uid, id) = find(&backend, &names).await?;
+        let reply = open(&finisher, async move { backend.runtime.stream_url(&id, &stream).await }, head).await;
+        reply.map(|reply| (uid, reply))
     };
-    match tokio::time::timeout(START_TIMEOUT, start).await.map_err(internal)?? {
+    let (uid, reply) = tokio::time::timeout(START_TIMEOUT, start).await.map_err(internal)??;
+    match reply {
         Reply::Response(response) => Ok(response.map(Body::new)),
         Reply::Upgraded(headers, runtime) => {
             let is_websocket = websocket::is_requested(&headers);
-            let session = async move {
+            let relay = async move {
                 let client = Box::new(TokioIo::new(upgraded.await.map_err(std::io::Error::other)?));
                 if is_websocket { splice(client, runtime).await } else { spdy::filter::run(client, runtime).await }
+            };
+            let session = async move {
+                tokio::select! {
+                    ended = relay => ended,
+                    () = overdue.wait_for(&uid) => Err(std::io::Error::other("the pod has not stopped in time")),
+                }
             };
             *caller.session.lock() = Some(session.boxed());
             Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
@@ -92,8 +101,8 @@ fn parse(path: &str, query: &[(String, String)]) -> Result<Stream, String> {
     Ok(if path.starts_with("/exec/") { Stream::Exec(command, stdio) } else { Stream::Attach(stdio) })
 }
 
-/// The ID of the running container in the path or, if it names none, of the pod's sandbox.
-pub(super) async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<String, Failure> {
+/// The UID of the pod in the path, and the ID of its running container or, if the path names none, of its sandbox.
+pub(super) async fn find(backend: &Backend, names: &HashMap<String, String>) -> Result<(String, String), Failure> {
     let (namespace, name) = (&names["namespace"], &names["pod"]);
     let container = names.get("container");
     let pod = pod_on_node(backend, namespace, name, container.map_or("", String::as_str)).await?;
@@ -104,12 +113,12 @@ pub(super) async fn find(backend: &Backend, names: &HashMap<String, String>) -> 
         let sandboxes = backend.runtime.list_pod_sandboxes(Some(&uid)).await.map_err(internal)?;
         let ready = sandboxes.into_iter().find(|sandbox| sandbox.ready);
         return ready
-            .map(|sandbox| sandbox.id)
+            .map(|sandbox| (uid, sandbox.id))
             .ok_or_else(|| internal(format!("pod not found (\"{name}_{namespace}\")")));
     };
     let containers = backend.runtime.list_attempts(&uid, container).await.map_err(internal)?;
     let running = containers.into_iter().find(|one| one.state == ContainerState::Running);
-    running.map(|one| one.id).ok_or_else(|| internal(format!("container not found ({container:?})")))
+    running.map(|one| (uid, one.id)).ok_or_else(|| internal(format!("container not found ({container:?})")))
 }
 
 /// Gets the URL of a stream and uses it, even if the client disconnects. The runtime keeps an unused URL for a minute, and rejects the streams

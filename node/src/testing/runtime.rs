@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     NamespaceFull,
     /// Each call fails as if its response were too long.
     TooLarge,
+    /// Each call fails at once as if it had reached its time limit.
+    TimesOut,
     /// Only the next call.
     Panics,
 }
@@ -130,6 +132,7 @@ impl FaultyRuntime {
             Some((_, Fault::Unavailable)) => Err(Error::new(ErrorKind::Unavailable, "on purpose")),
             Some((_, Fault::NamespaceFull)) => Err(Error::new(ErrorKind::NamespaceFull, "on purpose")),
             Some((_, Fault::TooLarge)) => Err(Error::new(ErrorKind::TooLarge, "on purpose")),
+            Some((_, Fault::TimesOut)) => Err(Error::new(ErrorKind::DeadlineExceeded, "on purpose")),
             Some((_, Fault::Panics)) => panic!("{call}: on purpose"),
         }
     }

@@ -37,6 +37,50 @@ pub(crate) fn a_folder_name_that_is_not_utf_8_does_not_block_other_pods(cluster:
     cluster.until_some("true", |_| folders.iter().all(|folder| !folder.exists()).then_some(()))
 }
 
+/// runc hangs when it opens a FIFO as `/etc/group` for an exec. The shim then hangs as soon as another container ends.
+pub(crate) fn a_pod_whose_shim_hangs_is_stopped(cluster: &Cluster) -> Result<()> {
+    let folder = cluster.shared("blocked-shim")?;
+    let further = format!(
+        "  - {{name: other, image: {IMAGE}, volumeMounts: [{{name: v, mountPath: /v}}],
+    command: [sh, -c, 'until [ -e /v/end ]; do busybox sleep 0.2; done; busybox rm /v/end']}}
+  volumes: [{{name: v, hostPath: {{path: {}}}}}]",
+        folder.display()
+    );
+    let fifo =
+        "busybox mkdir -p /etc; busybox rm -f /etc/group; busybox mkfifo /etc/group; echo ready; busybox sleep 600";
+    cluster.apply(&script("blocked-shim", fifo, &further))?;
+    cluster.until("kubectl logs blocked-shim -c c", "ready\n")?;
+    cluster.until("kubectl get pod blocked-shim -o jsonpath='{.status.phase}'", "Running")?;
+    let status = cluster.shell("timeout 10 kubectl exec blocked-shim -c c -- busybox true || echo $?")?;
+    ensure!(status == "124\n", "the exec does not hang with this runc, so the test proves nothing: {status:?}");
+    fs::write(folder.join("end"), "")?;
+    cluster.until(&format!("ls {}", folder.display()), "")?;
+    cluster.shell("kubectl delete pod blocked-shim --wait=false")?;
+    cluster.until("kubectl get pod blocked-shim --ignore-not-found", "")
+}
+
+pub(crate) fn a_pod_is_stopped_although_a_client_of_attach_does_not_read(cluster: &Cluster) -> Result<()> {
+    let folder = cluster.shared("blocked-attach")?;
+    let further = format!(
+        "    stdin: true\n    volumeMounts: [{{name: v, mountPath: /v}}]\n  volumes: [{{name: v, hostPath: {{path: {}}}}}]",
+        folder.display()
+    );
+    // The output ends after 64 MB, so that it cannot fill the disk. The file shows whether it advances.
+    let flood = "read line; for n in $(busybox seq 64); do echo $n >/v/count; busybox head -c 1000000 /dev/zero; done";
+    cluster.apply(&script("blocked-attach", flood, &further))?;
+    cluster.until("kubectl get pod blocked-attach -o jsonpath='{.status.phase}'", "Running")?;
+    let script = format!(
+        "cd {}; mkfifo input output; exec 3<>input 4<>output
+        kubectl attach -i blocked-attach <&3 >&4 2>&1 & trap 'kill $! || true' EXIT
+        echo >&3
+        timeout 90 sh -c 'until [ -s count ]; do sleep 0.1; done
+            until [ \"$(cat count)\" = \"$(sleep 2; cat count)\" ]; do :; done'
+        test $(cat count) -lt 64 && kubectl delete pod blocked-attach --timeout 100s",
+        folder.display()
+    );
+    cluster.shell(&script).map(drop)
+}
+
 /// While containerd hangs, the node is not ready, but its Lease is renewed and the API server works. Then the node recovers.
 pub(crate) fn the_lease_and_the_server_work_while_the_runtime_hangs(cluster: &mut Cluster) -> Result<()> {
     let pid = fs::read_to_string(cluster.path("data/node/containerd/containerd.pid"))?;

@@ -45,6 +45,17 @@ async fn a_call_whose_response_never_ends_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_update_of_a_container_whose_shim_hangs_ends_early() {
+    let folder = tempfile::tempdir().unwrap();
+    let (client, _server) = client_of_incomplete_runtime(folder.path()).await;
+    let started = Instant::now();
+    let error = client.update_container_resources("c", &Resources::default()).await.unwrap_err();
+    assert_eq!(error.kind, ErrorKind::DeadlineExceeded);
+    // Only the check of the shim has waited: the update was not sent.
+    assert!(started.elapsed() < 2 * UPDATE_TIMEOUT, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_grace_period_of_any_length_is_accepted() {
     let folder = tempfile::tempdir().unwrap();
     let client = Client::connect(&folder.path().join("none"));

@@ -8,7 +8,7 @@ use crate::pods::plan::is_restarted_by_spec;
 use crate::records;
 use crate::volumes::pod_folder;
 use k8s_openapi::api::core::v1::Pod;
-use node_cri::ContainerStatus;
+use node_cri::{ContainerStatus, LABEL_POD_UID};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -21,12 +21,24 @@ pub(super) struct Interrupted {
     ids: BTreeMap<String, String>,
 }
 
+/// Records running containers of any pods, which are about to be stopped while the agent is not running. `root` is the agent's folder.
+pub(crate) fn record_without_agent<'a>(root: &Path, running: impl IntoIterator<Item = &'a ContainerStatus>) {
+    for container in running {
+        if let Some(uid) = container.labels.get(LABEL_POD_UID) {
+            Interrupted::read(Some(pod_folder(root, uid).join(FILE))).add([container]);
+        }
+    }
+}
+
 impl Interrupted {
     /// `root` is the agent's folder, which a simulated node does not have.
     pub(super) fn load(root: Option<&Path>, pod: &Pod) -> Self {
         let can_complete =
             pod.spec.iter().any(|spec| spec.containers.iter().any(|one| !is_restarted_by_spec(spec, one, 0)));
-        let file = root.filter(|_| can_complete).map(|root| pod_folder(root, uid(pod)).join(FILE));
+        Self::read(root.filter(|_| can_complete).map(|root| pod_folder(root, uid(pod)).join(FILE)))
+    }
+
+    fn read(file: Option<PathBuf>) -> Self {
         Self { ids: file.as_deref().and_then(records::read).unwrap_or_default(), file }
     }
 

@@ -6,6 +6,7 @@ use crate::events::Recorder;
 use crate::node::state::State;
 use crate::options::Options;
 use crate::pods::observed::Observed;
+use crate::pods::overdue::{OverduePods, enforce_stop};
 use crate::pods::roster::Roster;
 use crate::user_namespaces;
 use crate::volumes::{SUB_PATHS, exclusive, mounts, pod_folder, users};
@@ -32,6 +33,7 @@ pub struct Shared {
     pub(crate) roster: Roster,
     /// `None` if pods get no cgroups of their own.
     pub(crate) cgroups: Option<Cgroups>,
+    pub(crate) overdue: OverduePods,
     pub(crate) state: watch::Sender<State>,
 }
 
@@ -41,7 +43,7 @@ impl Shared {
         let runtime = self.runtime.as_ref();
         let observed = Observed::read(runtime, uid).await?;
         let stops = observed.running().map(|one| runtime.stop_container(&one.id, GRACE_FORCED));
-        futures::future::try_join_all(stops).await?;
+        enforce_stop(self, uid, GRACE_FORCED, futures::future::try_join_all(stops)).await?;
         Ok(observed)
     }
 

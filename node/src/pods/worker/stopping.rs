@@ -6,6 +6,7 @@ use crate::container_setup::fields::find;
 use crate::hooks;
 use crate::pods::decoded::Decoded;
 use crate::pods::observed::{Observed, uid};
+use crate::pods::overdue::enforce_stop;
 use crate::pods::termination_order::TerminationOrder;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
@@ -103,7 +104,8 @@ impl Worker {
             if is_retried && self.health.termination.is_some() && !self.context.has_succeeded {
                 self.interrupted.add(observed.running());
             }
-            return self.stop(pod, observed, &running).await;
+            let shared = Arc::clone(&self.shared);
+            return enforce_stop(&shared, uid(pod), period, self.stop(pod, observed, &running)).await;
         }
         // Release local volumes before reporting the final phase, because the pod's successor can start then. `Shared::release` retries.
         if let Some(real) = &self.shared.options.real

@@ -1,10 +1,11 @@
 //! Single steps of a worker. `agent/tests.rs` tests whole syncs.
 
 use super::*;
+use crate::agent::tests::run_containers;
 use crate::container_setup::ContainerSetup;
 use crate::events::Recorder;
 use crate::testing::api::FakeApi;
-use crate::testing::runtime::FaultyRuntime;
+use crate::testing::runtime::{Fault, FaultyRuntime};
 use serde_json::json;
 use std::path::Path;
 
@@ -18,6 +19,7 @@ fn shared(root: &Path) -> Shared {
         runtime_name: String::new(),
         roster: Default::default(),
         cgroups: None,
+        overdue: Default::default(),
         state: Default::default(),
     }
 }
@@ -142,4 +144,37 @@ async fn a_deleted_pod_fails_if_its_final_status_is_too_large() {
         let second = writes.get(1).map(|body| body["status"].clone());
         assert_eq!(second, is_too_large.then(|| json!({"phase": "Failed"})));
     }
+}
+
+/// The time after which `work` reports the pod `p` as overdue; `None` if it does not within ten minutes.
+async fn time_until_overdue(shared: &Shared, work: impl Future) -> Option<u64> {
+    let began = tokio::time::Instant::now();
+    tokio::select! {
+        biased;
+        () = shared.overdue.wait_for("p") => Some(began.elapsed().as_secs()),
+        _ = tokio::time::timeout(Duration::from_secs(600), work) => None,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_stop_of_a_whole_pod_is_enforced_and_only_after_its_grace_period() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    run_containers(&runtime, "p", &["c"], "web").await;
+    runtime.inject("stop_container", Fault::Hangs);
+    let observed = Observed::read(&runtime, "p").await.unwrap();
+    let shared = Arc::new(Shared { runtime: Arc::new(runtime), ..shared(folder.path()) });
+    let pod =
+        json!({"metadata": {"uid": "p"}, "spec": {"containers": [{"name": "c"}], "terminationGracePeriodSeconds": 60}});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+    shared.roster.add(Arc::clone(&pod), Arc::default());
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(Arc::clone(&shared), receiver, None, Arc::default(), CancellationToken::new());
+    let restart = [(&observed.containers[0], Duration::from_secs(60))];
+    assert_eq!(time_until_overdue(&shared, worker.stop(&pod, &observed, &restart)).await, None);
+    assert_eq!(time_until_overdue(&shared, worker.stop_pod(&pod, &observed, None)).await, Some(70));
+    assert_eq!(time_until_overdue(&shared, shared.stop_deleted_containers("p")).await, Some(11));
+    // No worker runs, as if it waited for the start of a container.
+    let (reason, event, message) = Default::default();
+    let eviction = plan::PodFailure { reason, event, message, grace_seconds: Some(5), is_disruption: true };
+    assert_eq!(time_until_overdue(&shared, crate::eviction::terminate(&shared, &pod, eviction)).await, Some(15));
 }
