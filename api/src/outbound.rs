@@ -70,7 +70,7 @@ pub enum Error {
     Tls(std::io::Error),
     #[error("context deadline exceeded")]
     Timeout,
-    /// The call was not sent, because those before it took too long.
+    /// The call has timed out after a wait for other calls.
     #[error("too many calls wait for this server")]
     Busy,
     #[error(transparent)]

@@ -167,6 +167,20 @@ fn down_removes_no_directory_that_up_has_not_used() -> Result<()> {
 }
 
 #[test]
+fn an_interrupted_wipe_can_be_repeated() -> Result<()> {
+    let programs = Programs::new()?;
+    programs.add_data_dir()?;
+    // Deletes the files, and leaves one behind.
+    let find = programs.add("find", r#"/usr/bin/find "$@"; case "$*" in *-delete) touch "$1/left"; exit 1 ;; esac"#)?;
+    let wipe = || programs.script("down").arg("--wipe").output();
+    ensure!(!wipe()?.status.success() && programs.path("data/left").exists(), "the first run was not interrupted");
+    fs::remove_file(find)?;
+    let output = wipe()?;
+    ensure!(!programs.path("data").exists(), "{}", text(&output));
+    Ok(())
+}
+
+#[test]
 fn down_keeps_the_data_of_a_server_that_up_has_not_started() -> Result<()> {
     let programs = Programs::new()?;
     programs.add_data_dir()?;

@@ -121,8 +121,11 @@ impl Roster {
     /// have thousands, and each new message would be a write of their status.
     pub(crate) fn retry_resizes(&self, allocatable: &Capacity) {
         let mut entries = self.0.lock();
-        let deferred =
-            entries.values().filter(|entry| matches!(entry.pending, Some((resize::DEFERRED, _))) && entry.is_active());
+        let deferred = entries.values().filter(|entry| match &entry.pending {
+            // Without a message, the resize has not been decided since `add`.
+            Some((resize::DEFERRED, message)) => entry.is_active() || message.is_empty(),
+            _ => false,
+        });
         let mut deferred: Vec<Arc<Pod>> = deferred.map(|entry| Arc::clone(&entry.pod)).collect();
         deferred.sort_by_cached_key(|pod| resize::rank(pod));
         deferred.iter().for_each(|pod| allocate(&mut entries, uid(pod), allocatable, &self.1));
@@ -325,10 +328,10 @@ mod tests {
         let roster = Roster::default();
         roster.add(pod("a", "4"), Arc::default());
         roster.add(pod("b", "2"), Arc::default());
+        roster.set_ended("a");
         roster.retry_resizes(&NODE);
         let before = roster.get("a").unwrap().pending;
-        assert!(before.is_some());
-        roster.set_ended("a");
+        assert!(before.as_ref().is_some_and(|(_, message)| !message.is_empty()), "it is decided once");
         roster.update(&pod("b", "1"), &NODE);
         roster.retry_resizes(&NODE);
         assert_eq!(roster.get("a").unwrap().pending, before);

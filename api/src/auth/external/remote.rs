@@ -91,6 +91,7 @@ impl Remote {
         turn: Arc<OwnedSemaphorePermit>,
     ) -> Result<Value, Error> {
         let deadline = Instant::now() + timeout;
+        let must_wait = self.calls.available_permits() == 0;
         // The other half is left for the webhook. Otherwise all calls of a long queue would be sent too late, and time out.
         let permit = tokio::time::timeout(timeout / 2, Arc::clone(&self.calls).acquire_owned()).await;
         let permit = permit.map_err(|_| Error::Busy)?;
@@ -105,7 +106,11 @@ impl Remote {
             responses.fetch_add(1, Relaxed);
             Ok(status)
         };
-        self.finisher.run(call).await
+        self.finisher.run(call).await.map_err(|error| match error {
+            // The webhook did not have the whole time.
+            Error::Timeout if must_wait => Error::Busy,
+            error => error,
+        })
     }
 }
 
@@ -200,5 +205,20 @@ mod tests {
             assert!(review.now_or_never().is_none());
         }
         assert_eq!(REVIEWS - turns.available_permits(), CALLS_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_call_that_times_out_after_a_wait_does_not_blame_the_webhook() {
+        let server = Server::start(|_, _| json!("hang")).await;
+        let remote = Remote::of(Client::of(&server.config("/")));
+        tokio::time::pause();
+        for must_wait in [false, true] {
+            let slots = must_wait.then(|| remote.occupy());
+            let turn = Arc::new(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
+            let mut review = Box::pin(remote.review("{}", Duration::from_secs(3), turn));
+            assert!(futures::poll!(&mut review).is_pending());
+            drop(slots);
+            assert_eq!(matches!(review.await, Err(Error::Busy)), must_wait);
+        }
     }
 }
