@@ -237,11 +237,11 @@ check_owners() {
     done
 }
 
-# log_start DATA_DIR: writes the line by which is_of_up recognizes a directory after its cluster has stopped.
+# log_start DATA_DIR: writes the line by which was_used_by_up recognizes a directory after its cluster has stopped.
 log_start() { echo "--- $(date) deploy/up" >>"$1/server.log"; }
 
-# is_of_up DATA_DIR: true if deploy/up has used this directory.
-is_of_up() {
+# was_used_by_up DATA_DIR: true if deploy/up has used this directory.
+was_used_by_up() {
     [ -e "$1/up.pid" ] || [ -L "$1/up.binary" ] || [ -e "$1/up.sandbox" ] || grep -qsa '^--- .* deploy/up$' "$1/server.log"
 }
 

@@ -110,7 +110,8 @@ async fn ensure_endpoints(bootstrap: &Bootstrap<'_>, advertise: Option<SocketAdd
     let Some(stored) = bootstrap.find(slices, NAMESPACE, NAME).await? else {
         return bootstrap.create(slices, slice).await;
     };
-    // The type is immutable. Servers of two families must not replace the slice in turn, so that of the Service wins.
+    // `addressType` is immutable, so the slice is replaced. A server of another IP family than the Service replaces only an empty
+    // slice. Otherwise two servers would keep replacing each other's slice.
     let may_replace = is_ipv4 == of_service.is_ipv4() || value::items_at(&stored, &["endpoints"]).is_empty();
     if own.is_some() && stored["addressType"] != slice["addressType"] && may_replace {
         return bootstrap.replace(slices, &stored, slice).await;

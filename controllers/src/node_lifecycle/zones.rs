@@ -24,9 +24,9 @@ const SMALL_ZONE_NODES_MAX: usize = 50;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 /// Time for which the counts are reused.
 const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
-/// A node loses its place in the queue if it has not asked for this long, as after it has become ready. It must be longer than the
-/// period in which the controller checks each node.
-const SILENCE_MAX: Duration = Duration::from_secs(12);
+/// A node leaves the queue if [`Zones::evicts`] was not called for it for this long, for example because it is ready again.
+/// Must exceed `MONITOR_PERIOD`.
+const QUEUE_ENTRY_AGE_MAX: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
 pub(super) struct Zones {
@@ -42,7 +42,7 @@ struct Zone {
     nodes: usize,
     failed: usize,
     last_taint: Option<Instant>,
-    /// The nodes that wait for the taint, oldest first, with the time at which each has last asked.
+    /// The nodes that wait for the taint, oldest first, with the time of their last check.
     waiting: IndexMap<String, Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Zones {
         self.counted = Some(now);
         self.zones.retain(|_, zone| {
             (zone.nodes, zone.failed) = (0, 0);
-            zone.waiting.retain(|_, asked| now - *asked <= SILENCE_MAX);
+            zone.waiting.retain(|_, checked| now - *checked <= QUEUE_ENTRY_AGE_MAX);
             !zone.waiting.is_empty() || zone.last_taint.is_some_and(|last| now - last < SLOW_INTERVAL)
         });
         for node in nodes().iter().filter(|node| !node.labels().contains_key(EXCLUDED)) {
@@ -77,9 +77,9 @@ impl Zones {
             return true;
         }
         // Without a queue, a node whose taint cannot be written, or that keeps failing and recovering, could take every turn.
-        let (place, _) = zone.waiting.insert_full(node.name_any(), now);
+        let (position, _) = zone.waiting.insert_full(node.name_any(), now);
         let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval);
-        if place > 0 || !zone.interval().is_some_and(is_due) {
+        if position > 0 || !zone.interval().is_some_and(is_due) {
             return false;
         }
         zone.waiting.shift_remove_index(0);

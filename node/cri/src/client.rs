@@ -484,10 +484,10 @@ impl Runtime for Client {
     }
 
     async fn update_container_resources(&self, id: &str, resources: &Resources) -> Result<()> {
-        // A tenant can make the shim of its pod hang. This call needs the shim too, but blocks nothing else while it waits.
+        // Check with ContainerStats that the shim responds; a tenant can make it hang. Unlike the update, this blocks no other call.
         let request = proto::ContainerStatsRequest { container_id: id.to_owned() };
         let check = call(request, CALL_TIMEOUT, async |call| self.runtime().container_stats(call).await);
-        // Only its duration counts. At the deadline of a call, containerd responds with an unrelated error.
+        // Ignore the result and use a separate timer: at a gRPC deadline, containerd returns an unrelated error.
         if tokio::time::timeout(UPDATE_TIMEOUT, check).await.is_err() {
             return Err(error(Status::deadline_exceeded(EXPIRED)));
         }

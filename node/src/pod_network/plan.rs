@@ -145,8 +145,9 @@ fn destinations<'a>(own: &Peer, peers: &'a [Peer], network: Option<IpNet>) -> BT
 
 /// Replaces the table in one transaction. Packets that leave the network of pods get the node's address. VXLAN has no
 /// authentication, so only nodes may send it, and not pods with the address of their node. Nor may a Service lead to its port.
-/// `from-pods` applies to all destinations other than pods, because a new node accepts VXLAN from this one before this one knows it.
 /// Masqueraded packets with that source port are dropped, because conntrack would confuse their flow with that of a tunnel.
+/// The chain `from-pods` drops packets from pods to the VXLAN port of every address outside of the pods' ranges. A list of nodes is
+/// not enough: a new node accepts VXLAN before this node has seen it.
 ///
 /// For the first host port, the CNI plugin `portmap` turns on `route_localnet` for the bridge. Pods could then reach the sockets
 /// on the node's loopback addresses (CVE-2020-8558). Replies of host ports get such an address only after the priority `raw`.
@@ -166,7 +167,7 @@ fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr
          ip6 daddr {LOCAL_V6} ip6 saddr fe80::/10 drop\n}}\n"
     );
     text += "chain postrouting {\ntype nat hook postrouting priority srcnat + 5\n";
-    let mut forward = String::new();
+    let mut from_pods = String::new();
     for range in &own.ranges {
         let ip = family(range.addr());
         let pods = others.keys().filter(|other| family(other.addr()) == ip).chain([range]);
@@ -175,11 +176,11 @@ fn rules(own: &Peer, others: &BTreeMap<IpNet, &Peer>, tunneled: &BTreeSet<IpAddr
         text += &format!(
             "{ip} saddr {range} {ip} daddr != {{ {pods} }} {ip} daddr != {multicast} masquerade fully-random\n"
         );
-        forward += &format!(
+        from_pods += &format!(
             "udp dport {VXLAN_PORT} iifname \"{BRIDGE}\" ct direction original {ip} daddr != {{ {pods} }} drop\n"
         );
     }
-    text += &format!("}}\nchain from-pods {{\ntype filter hook forward priority filter\n{forward}}}\n");
+    text += &format!("}}\nchain from-pods {{\ntype filter hook forward priority filter\n{from_pods}}}\n");
     if !tunneled.is_empty() {
         let (ip, address) = (family(own.address), own.address);
         let nodes = tunneled.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

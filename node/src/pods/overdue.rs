@@ -8,12 +8,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// Time that the runtime gets after the grace period, and between two attempts. An eviction waits three times as long.
+/// Delay from the end of the grace period to the first kill, and between kills. Must be shorter than `eviction::CLEAN_UP_MAX`.
 const MARGIN: Duration = Duration::from_secs(10);
-/// Reports that a receiver may be behind. It gets a lost one again after [`MARGIN`].
+/// Capacity of the channel. A receiver that falls behind loses reports; they are repeated every [`MARGIN`].
 const REPORTS_MAX: usize = 64;
 
-/// Reports the UIDs of overdue pods to their streams.
+/// Notifies exec, attach and port-forward sessions that their pod has not stopped in time.
 #[derive(Clone)]
 pub struct OverduePods(broadcast::Sender<String>);
 

@@ -249,7 +249,8 @@ impl Webhook {
             // Deny regardless of the failure policy. A client could bypass a denial with a selector that makes the review too large,
             // or the response: many webhooks echo the request.
             Err(error) if is_long || is_size_error(&error) => return Ok(Opinion::denial(error.to_string())),
-            // The same for a webhook that responds, but not to all who wait. An impersonator has many queues to fill.
+            // Also deny if the webhook is healthy but its slots were taken. Otherwise an impersonator, who has one queue per identity,
+            // could take all slots and get the failure policy.
             Err(error @ Error::Busy) if Box::pin(self.check_health(responses)).await => {
                 return Ok(Opinion::denial(error.to_string()));
             }

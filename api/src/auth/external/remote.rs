@@ -107,7 +107,7 @@ impl Remote {
             Ok(status)
         };
         self.finisher.run(call).await.map_err(|error| match error {
-            // The webhook did not have the whole time.
+            // The wait for a slot used part of the timeout, so the webhook may be healthy.
             Error::Timeout if must_wait => Error::Busy,
             error => error,
         })

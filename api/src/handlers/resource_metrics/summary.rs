@@ -58,7 +58,7 @@ struct Memory {
 impl Summary {
     pub(super) fn parse(json: &[u8]) -> serde_json::Result<Self> {
         let mut summary: Self = serde_json::from_slice(json)?;
-        // The summary is cached, and a container without numbers takes seven times as much memory as JSON.
+        // Drop pods without complete metrics, because the summary is cached. A container without them takes seven times its JSON.
         let pods = summary.pods.get_or_insert_default();
         pods.retain(Pod::is_measured);
         pods.iter_mut().flat_map(|pod| &mut pod.containers).for_each(Vec::shrink_to_fit);

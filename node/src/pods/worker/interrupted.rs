@@ -1,4 +1,4 @@
-//! Records the containers that the agent has stopped before they completed, for example after a failed probe or for an eviction.
+//! Records the containers that were stopped before they completed: after a failed probe, for an eviction, or by `stop-containers`.
 //!
 //! Such a container has not completed its work, even if it exits with 0. The runtime does not show that, so a new agent reads it from
 //! the pod's folder.
