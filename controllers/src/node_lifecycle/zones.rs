@@ -78,11 +78,13 @@ impl Zones {
         }
         // Without a queue, a node whose taint cannot be written, or that keeps failing and recovering, could take every turn.
         let (position, _) = zone.waiting.insert_full(node.name_any(), now);
-        let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval);
-        if position > 0 || !zone.interval().is_some_and(is_due) {
+        // Any node can take a turn that the first has left unused. Otherwise slow checks, whose entries expire, would stop all taints.
+        let delay = if position == 0 { Duration::ZERO } else { QUEUE_ENTRY_AGE_MAX };
+        let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval + delay);
+        if !zone.interval().is_some_and(is_due) {
             return false;
         }
-        zone.waiting.shift_remove_index(0);
+        zone.waiting.shift_remove_index(position);
         zone.last_taint = Some(now);
         true
     }
@@ -164,5 +166,18 @@ mod tests {
             second % 5 == 2 && zones.evicts(&node("dead"), false, now)
         });
         assert_eq!(first_taint, Some(22));
+    }
+
+    #[test]
+    fn nodes_get_their_taints_although_their_checks_are_slow() {
+        let (mut zones, start, mut tainted) = (Zones::default(), Instant::now(), [false; 10]);
+        // Each node is checked every 20 s.
+        for (number, second) in (0..tainted.len()).cycle().zip((0..400).step_by(2)) {
+            let node = crate::testing::typed::<Node>(json!({"metadata": {"name": number.to_string()}}));
+            let now = start + Duration::from_secs(second);
+            zones.count(Vec::new, now);
+            tainted[number] = zones.evicts(&node, tainted[number], now);
+        }
+        assert_eq!(tainted, [true; 10]);
     }
 }

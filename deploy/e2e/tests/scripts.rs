@@ -199,7 +199,7 @@ start() {
     mkdir -p "$1"/node/containerd/{image,upper,work,root}
     cp /bin/busybox "$1/node/containerd/image/"
     (exec -a sh ./containerd-shim -c 'echo; read line' "$1/node/containerd/socket") <in >out &
-    read -r <&4
+    read -r -t 60 <&4
     for source in '--bind image' '-t overlay -o "lowerdir=$PWD/image,upperdir=$PWD/upper,workdir=$PWD/work" none'; do
         (
             cd "$1/node/containerd"

@@ -21,7 +21,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Longest wait for a probe. Together with [`TIMEOUT_MAX`], it must stay below the deadline of a request.
+/// Longest wait for a probe. Together with [`TIMEOUT_MAX`], it stays below the deadline of a request that has not
+/// waited for a turn before its call.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Longer reasons are cut, because they are cached.
 const REASON_CHARS_MAX: usize = 1024;
