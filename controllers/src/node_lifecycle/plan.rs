@@ -81,6 +81,11 @@ pub fn is_ready(node: &Node) -> bool {
     ready(node).is_some_and(|ready| ready.status == "True")
 }
 
+/// True if the condition `Ready` calls for a `NoExecute` taint. False for a node without that condition.
+pub fn has_failed(node: &Node) -> bool {
+    ready(node).and_then(ready_taint).is_some()
+}
+
 /// An administrator adds this taint to a node that will not come back.
 pub fn has_out_of_service_taint(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());

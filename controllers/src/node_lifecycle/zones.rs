@@ -3,11 +3,11 @@
 //! If many nodes fail at once, the cause is more likely the network or the control plane, and their pods still run. The limits
 //! are the defaults of kube-controller-manager.
 
-use super::plan::is_ready;
+use super::plan::{has_failed, is_ready};
 use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,9 +24,10 @@ const SMALL_ZONE_NODES_MAX: usize = 50;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 /// Time for which the counts are reused.
 const COUNTS_AGE_MAX: Duration = Duration::from_secs(1);
-/// A node leaves the queue if [`Zones::evicts`] was not called for it for this long, for example because it is ready again.
-/// Must exceed `MONITOR_PERIOD`.
-const QUEUE_ENTRY_AGE_MAX: Duration = Duration::from_secs(12);
+/// Time after which another node can take a turn that the first one in the queue has not used. Must exceed `MONITOR_PERIOD`.
+const OVERTAKE_DELAY: Duration = Duration::from_secs(12);
+/// A failed node leaves the queue after this long without a call of [`Zones::evicts`], for example because its status writes fail.
+const QUEUE_ENTRY_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Zones {
@@ -44,6 +45,8 @@ struct Zone {
     last_taint: Option<Instant>,
     /// The nodes that wait for the taint, oldest first, with the time of their last check.
     waiting: IndexMap<String, Instant>,
+    /// Nodes that were allowed a taint ahead of the first waiting node. Each may do so once, so that the first is not starved.
+    overtaking: HashSet<String>,
 }
 
 impl Zones {
@@ -54,13 +57,18 @@ impl Zones {
         self.counted = Some(now);
         self.zones.retain(|_, zone| {
             (zone.nodes, zone.failed) = (0, 0);
-            zone.waiting.retain(|_, checked| now - *checked <= QUEUE_ENTRY_AGE_MAX);
             !zone.waiting.is_empty() || zone.last_taint.is_some_and(|last| now - last < SLOW_INTERVAL)
         });
-        for node in nodes().iter().filter(|node| !node.labels().contains_key(EXCLUDED)) {
+        let nodes = nodes();
+        for node in nodes.iter().filter(|node| !node.labels().contains_key(EXCLUDED)) {
             let zone = self.zone_of(node);
             zone.nodes += 1;
             zone.failed += usize::from(!is_ready(node));
+        }
+        let failed: HashMap<_, _> =
+            nodes.iter().filter(|node| has_failed(node)).map(|node| (node.name_any(), key(node))).collect();
+        for (key, zone) in &mut self.zones {
+            zone.retain_waiting(|name, checked| failed.get(name) == Some(key) && now - checked <= QUEUE_ENTRY_AGE_MAX);
         }
         if self.zones.values().all(|zone| zone.failed == zone.nodes) && self.zones.values().any(|zone| zone.nodes > 0) {
             self.outage = Some(now);
@@ -73,33 +81,47 @@ impl Zones {
             return false;
         }
         let zone = self.zone_of(node);
+        let name = node.name_any();
         if has_taint {
+            if zone.waiting.contains_key(&name) {
+                zone.retain_waiting(|other, _| other != name);
+            }
             return true;
         }
         // Without a queue, a node whose taint cannot be written, or that keeps failing and recovering, could take every turn.
-        let (position, _) = zone.waiting.insert_full(node.name_any(), now);
-        // Any node can take a turn that the first has left unused. Otherwise slow checks, whose entries expire, would stop all taints.
-        let delay = if position == 0 { Duration::ZERO } else { QUEUE_ENTRY_AGE_MAX };
+        let is_first = zone.waiting.insert_full(name.clone(), now).0 == 0;
+        let delay = if is_first { Duration::ZERO } else { OVERTAKE_DELAY };
         let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval + delay);
-        if !zone.interval().is_some_and(is_due) {
+        if !zone.interval().is_some_and(is_due) || !(is_first || zone.overtaking.insert(name.clone())) {
             return false;
         }
-        zone.waiting.shift_remove_index(position);
+        zone.retain_waiting(|other, _| other != name);
         zone.last_taint = Some(now);
         true
     }
 
     fn zone_of(&mut self, node: &Node) -> &mut Zone {
-        // As in kube-controller-manager, the deprecated labels come first.
-        let value = |name: &str| {
-            let mut prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"].into_iter();
-            prefixes.find_map(|prefix| node.labels().get(&format!("{prefix}/{name}")).cloned())
-        };
-        self.zones.entry(["region", "zone"].map(value)).or_default()
+        self.zones.entry(key(node)).or_default()
     }
 }
 
+/// The region and zone of a node. As in kube-controller-manager, the deprecated labels come first.
+fn key(node: &Node) -> [Option<String>; 2] {
+    ["region", "zone"].map(|name| {
+        let mut prefixes = ["failure-domain.beta.kubernetes.io", "topology.kubernetes.io"].into_iter();
+        prefixes.find_map(|prefix| node.labels().get(&format!("{prefix}/{name}")).cloned())
+    })
+}
+
 impl Zone {
+    /// Removes nodes from the queue. `keeps` gets the name of each and the time of its last check.
+    fn retain_waiting(&mut self, keeps: impl Fn(&str, Instant) -> bool) {
+        if self.waiting.first().is_some_and(|(name, checked)| !keeps(name, *checked)) {
+            self.overtaking.clear();
+        }
+        self.waiting.retain(|name, checked| keeps(name, *checked));
+    }
+
     /// The pods of a zone that has failed as a whole move to other zones at the normal rate.
     fn interval(&self) -> Option<Duration> {
         let is_unhealthy = self.failed >= UNHEALTHY_NODES_MIN && self.failed * 100 >= self.nodes * UNHEALTHY_PERCENT;
@@ -151,32 +173,62 @@ mod tests {
         }
     }
 
+    /// Failed nodes with these names, and enough ready ones to keep their zone healthy.
+    fn with_failed(names: &[&str]) -> Vec<Arc<Node>> {
+        let healthy = node("", json!([{"type": "Ready", "status": "True"}]));
+        let failed = names.iter().map(|name| node(name, json!([{"type": "Ready", "status": "Unknown"}])));
+        failed.chain(vec![healthy; 20]).collect()
+    }
+
+    fn node(name: &str, conditions: serde_json::Value) -> Arc<Node> {
+        crate::testing::typed(json!({"metadata": {"name": name}, "status": {"conditions": conditions}}))
+    }
+
     #[test]
     fn a_node_that_asks_more_often_does_not_take_all_turns() {
-        let node = |name: &str| crate::testing::typed::<Node>(json!({"metadata": {"name": name}}));
-        let (mut zones, start) = (Zones::default(), Instant::now());
-        let first_taint = (0..100).find(|&second| {
-            let now = start + Duration::from_secs(second);
-            zones.count(Vec::new, now);
-            zones.evicts(&node("eager"), false, now);
-            // This one is ahead in the queue, but does not ask again.
-            if second == 1 {
-                zones.evicts(&node("recovered"), false, now);
+        for (period_seconds, wanted) in [(5, 12), (15, 17), (60, 62)] {
+            let (mut zones, start) = (Zones::default(), Instant::now());
+            let nodes = with_failed(&["eager", "dead"]);
+            let first_taint = (0..1000).find(|&second| {
+                let now = start + Duration::from_secs(second);
+                zones.count(|| nodes.clone(), now);
+                if second % 5 == 0 {
+                    zones.evicts(&nodes[0], false, now);
+                }
+                second % period_seconds == 2 && zones.evicts(&nodes[1], false, now)
+            });
+            assert_eq!(first_taint, Some(wanted), "{period_seconds}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_needs_no_taint_any_more_leaves_the_queue() {
+        for case in ["ready", "without condition", "tainted", "unchecked"] {
+            let (mut zones, start, mut nodes) = (Zones::default(), Instant::now(), with_failed(&["first", "a", "b"]));
+            zones.count(|| nodes.clone(), start);
+            assert_eq!([1, 0, 2].map(|number| zones.evicts(&nodes[number], false, start)), [true, false, false]);
+            match case {
+                "ready" => nodes[0] = node("first", json!([{"type": "Ready", "status": "True"}])),
+                "without condition" => nodes[0] = node("first", json!([])),
+                "tainted" => assert!(zones.evicts(&nodes[0], true, start)),
+                _ => {}
             }
-            second % 5 == 2 && zones.evicts(&node("dead"), false, now)
-        });
-        assert_eq!(first_taint, Some(22));
+            let now = start + if case == "unchecked" { QUEUE_ENTRY_AGE_MAX + INTERVAL } else { INTERVAL };
+            zones.count(|| nodes.clone(), now);
+            assert!(zones.evicts(&nodes[2], false, now), "{case}");
+            assert!(zones.zone_of(&nodes[0]).waiting.is_empty(), "{case}");
+        }
     }
 
     #[test]
     fn nodes_get_their_taints_although_their_checks_are_slow() {
+        let nodes = with_failed(&["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"]);
         let (mut zones, start, mut tainted) = (Zones::default(), Instant::now(), [false; 10]);
         // Each node is checked every 20 s.
         for (number, second) in (0..tainted.len()).cycle().zip((0..400).step_by(2)) {
-            let node = crate::testing::typed::<Node>(json!({"metadata": {"name": number.to_string()}}));
             let now = start + Duration::from_secs(second);
-            zones.count(Vec::new, now);
-            tainted[number] = zones.evicts(&node, tainted[number], now);
+            zones.count(|| nodes.clone(), now);
+            tainted[number] = zones.evicts(&nodes[number], tainted[number], now);
         }
         assert_eq!(tainted, [true; 10]);
     }
