@@ -134,7 +134,7 @@ pub(crate) async fn create(
             default_class::set(registry, &default_class::INGRESS, object).await?
         }
         ("", "persistentvolumes") => {
-            machine_volumes::drop_bound_by_controller(kind, cx, object, None);
+            machine_volumes::drop_reserved_annotations(kind, cx, object, None);
             machine_volumes::create(registry, kind, cx, object).await?;
             if has(Plugin::StorageObjectInUseProtection) {
                 storage::protect(kind, object);
@@ -182,7 +182,7 @@ pub async fn update(
     old: &Value,
 ) -> Result<(), Status> {
     scheduling_group::drop_if_disabled(registry, kind, new, Some(old));
-    machine_volumes::drop_bound_by_controller(kind, cx, new, Some(old));
+    machine_volumes::drop_reserved_annotations(kind, cx, new, Some(old));
     machine_volumes::update(kind, cx, new, old)?;
     let has = |plugin| registry.plugins().has(plugin);
     node_restriction::update(kind, cx, new, old)?;

@@ -9,13 +9,23 @@ use api_machinery::{meta, value};
 use api_storage::ReadRevision;
 use serde_json::{Value, json};
 
-/// With this annotation, kube-controller-manager offers a volume to all namespaces if its claim is bound to another volume.
-const BOUND_BY_CONTROLLER: [&str; 3] = ["metadata", "annotations", "pv.kubernetes.io/bound-by-controller"];
+/// Annotations that a machine may not set.
+const RESERVED_ANNOTATIONS: [&str; 2] = [
+    // With it, kube-controller-manager offers a volume to all namespaces if its claim is bound to another volume.
+    "pv.kubernetes.io/bound-by-controller",
+    // With it, another provisioner would delete the path that the machine has chosen.
+    "pv.kubernetes.io/migrated-to",
+];
 
-/// Removes [`BOUND_BY_CONTROLLER`] if a machine adds it. This is no error, because agents of earlier releases set it.
-pub(super) fn drop_bound_by_controller(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
-    if node_of(kind, cx).is_some() && old.is_none_or(|old| value::str_at(old, &BOUND_BY_CONTROLLER).is_none()) {
-        value::remove(new, &BOUND_BY_CONTROLLER);
+/// Removes [`RESERVED_ANNOTATIONS`] that a machine adds or changes. This is no error, because agents of earlier releases set the first.
+pub(super) fn drop_reserved_annotations(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
+    if node_of(kind, cx).is_none() {
+        return;
+    }
+    for name in RESERVED_ANNOTATIONS {
+        if meta::annotation(new, name) != old.and_then(|old| meta::annotation(old, name)) {
+            value::remove(new, &["metadata", "annotations", name]);
+        }
     }
 }
 

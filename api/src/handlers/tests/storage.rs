@@ -120,17 +120,25 @@ async fn admission_rejects_a_second_source_in_the_volume_of_a_machine() {
 
 #[tokio::test]
 async fn a_machine_cannot_mark_its_volume_as_bound_by_the_controller() {
-    const MARK: &str = "pv.kubernetes.io/bound-by-controller";
+    check_reserved_annotation("pv.kubernetes.io/bound-by-controller").await;
+}
+
+#[tokio::test]
+async fn a_machine_cannot_hand_its_volume_to_another_provisioner() {
+    check_reserved_annotation("pv.kubernetes.io/migrated-to").await;
+}
+
+async fn check_reserved_annotation(name: &str) {
     let mut server = Server::start().await;
     let mut volume = request_volume(&server, "c", PROVISIONER).await;
-    volume["metadata"]["annotations"][MARK] = json!("yes");
+    volume["metadata"]["annotations"][name] = json!("yes");
     server.user = machine();
     let created = server.post(VOLUMES, &volume).await.expect(201);
     let path = format!("{VOLUMES}/{}", volume["metadata"]["name"].as_str().unwrap());
     let patched =
-        server.patch(&path, "merge-patch", &json!({"metadata": {"annotations": {MARK: "yes"}}})).await.expect(200);
+        server.patch(&path, "merge-patch", &json!({"metadata": {"annotations": {name: "yes"}}})).await.expect(200);
     assert_eq!(
-        [created, patched].map(|volume| volume["metadata"]["annotations"][MARK].clone()),
+        [created, patched].map(|volume| volume["metadata"]["annotations"][name].clone()),
         [Value::Null, Value::Null]
     );
 }
