@@ -251,7 +251,8 @@ impl App {
             return Ok(response);
         }
         let (verb, is_long_running) = (info.verb(), info.is_long_running());
-        let gzip = compress::wanted(request.headers());
+        // Anonymous clients can enlarge a health response with `?exclude=`, and no CPU limit covers its compression.
+        let gzip = compress::wanted(request.headers()) && !authorize::is_health_or_version(info.path());
         let acting = match self.blocked.check_impersonator(&info, &user, request.headers()) {
             Ok(()) => impersonate::apply(&self.authorizer, Arc::clone(&user), &info, request.headers_mut()).await,
             Err(status) => Err(status),

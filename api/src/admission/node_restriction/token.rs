@@ -9,10 +9,17 @@ use api_machinery::gvk::GroupResource;
 use api_machinery::meta;
 use api_machinery::status::Status;
 use api_machinery::value;
-use api_storage::ReadRevision;
+use api_storage::{EncodingKey, ReadRevision};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::collections::HashSet;
 
 const ACCOUNTS: GroupResource<'static> = GroupResource { group: "", resource: "serviceaccounts" };
+/// The digests of a pod's audiences, kept with its stored version. Otherwise each of its tokens would need a decoding of
+/// the pod, which can take 50 ms.
+const AUDIENCES: EncodingKey = EncodingKey("admission/audiences");
+/// Length of these digests. They take less than a third of the JSON of their sources.
+const DIGEST_BYTES: usize = 16;
 
 /// Checks a TokenRequest for a service account in the namespace of the request.
 ///
@@ -47,8 +54,13 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
         [audience] => audience.as_str().unwrap_or_default(),
         _ => return forbid("node may only request 0 or 1 audiences"),
     };
-    let pod = registry.decode_in_turn(cx.user, &pod).await.map_err(|error| pods.status(&error, name))?;
-    if has_audience(&pod, audience) {
+    if pod.encoding(AUDIENCES).is_some_and(|known| known.as_chunks().0.contains(&digest(audience))) {
+        return Ok(());
+    }
+    let (stored, pod) =
+        (&pod, registry.decode_in_turn(cx.user, &pod).await.map_err(|error| pods.status(&error, name))?);
+    stored.encoded(AUDIENCES, |_| audiences(&pod).collect::<HashSet<_>>().into_iter().flat_map(digest).collect());
+    if audiences(&pod).any(|projected| projected == audience) {
         return Ok(());
     }
     // The pod is kept while the request waits for the authorizer and the store.
@@ -72,11 +84,14 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     ))
 }
 
-/// True if a volume of the pod projects a token for the audience.
-fn has_audience(pod: &Value, audience: &str) -> bool {
+/// The audiences of the tokens that the volumes of a pod project.
+fn audiences(pod: &Value) -> impl Iterator<Item = &str> {
     let volumes = value::items_at(pod, &["spec", "volumes"]).iter();
-    let mut tokens = volumes
-        .flat_map(|volume| value::items_at(volume, &["projected", "sources"]))
-        .filter_map(|source| value::get(source, &["serviceAccountToken"]));
-    tokens.any(|token| value::str_or_empty(token, &["audience"]) == audience)
+    let sources = volumes.flat_map(|volume| value::items_at(volume, &["projected", "sources"]));
+    let tokens = sources.filter_map(|source| value::get(source, &["serviceAccountToken"]));
+    tokens.map(|token| value::str_or_empty(token, &["audience"]))
+}
+
+fn digest(audience: &str) -> [u8; DIGEST_BYTES] {
+    *Sha256::digest(audience).first_chunk().expect("SHA-256 has 32 bytes")
 }

@@ -116,6 +116,34 @@ async fn webhooks_see_the_evictions_of_a_node_only_for_its_own_pods() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_large_pod_is_decoded_only_for_the_first_of_its_tokens() {
+    let (mut server, admin) = start_as_node().await;
+    let node = std::mem::replace(&mut server.user, admin);
+    let audiences = (0..200).map(|number| number.to_string()).chain(["a", "b"].map(str::to_owned));
+    let sources: Value =
+        audiences.map(|audience| json!({"serviceAccountToken": {"path": audience, "audience": audience}})).collect();
+    let mut large = pod("large");
+    large["metadata"]["annotations"] = json!({"text": "x".repeat(100_000)});
+    large["spec"]["nodeName"] = json!("n");
+    large["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": sources}}]);
+    let uid = server.post(PODS, &large).await.expect(201)["metadata"]["uid"].clone();
+    // Waits until the cache has the pod.
+    server.get(PODS).await.expect(200);
+    server.user = Arc::clone(&node);
+    let ask = async |audience: &str| {
+        let reference = json!({"apiVersion": "v1", "kind": "Pod", "name": "large", "uid": uid});
+        let request = json!({"spec": {"boundObjectRef": reference, "audiences": [audience]}});
+        let reply = server.post("/api/v1/namespaces/default/serviceaccounts/default/token", &request);
+        tokio::time::timeout(std::time::Duration::from_secs(5), reply).await.ok().map(|reply| reply.code)
+    };
+    assert_eq!([ask("a").await, ask("other").await], [Some(201), Some(403)]);
+    // Keeps the turn that a decoding needs.
+    let mut turn = Box::pin(server.handlers.registry().wait_for_turn(&node));
+    assert!(futures::poll!(&mut turn).is_pending());
+    assert_eq!([ask("b").await, ask("other").await], [Some(201), None]);
+}
+
 #[tokio::test]
 async fn a_node_gets_no_token_that_a_webhook_has_detached_from_its_pod() {
     let ((mut server, admin), backend) = (start_as_node().await, backend().await);

@@ -175,6 +175,16 @@ async fn a_client_with_many_expensive_health_checks_must_take_turns() {
 }
 
 #[tokio::test]
+async fn an_anonymous_client_cannot_make_the_server_compress_a_health_check() {
+    let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
+    let request =
+        Request::get(format!("/livez?verbose&exclude={}", "\u{85}".repeat(30_000))).header("accept-encoding", "gzip");
+    let request = request.body(RequestBody::default()).unwrap();
+    let response = Service::serve(Arc::clone(fixture.server.app()), peer, request).await;
+    assert_eq!((response.status().as_u16(), response.headers().get("content-encoding")), (200, None));
+}
+
+#[tokio::test]
 async fn only_the_first_short_request_of_a_connection_skips_its_turn() {
     let (fixture, peer) = (Fixture::start().await, connect("192.0.2.1", None));
     let app = fixture.server.app();

@@ -20,14 +20,14 @@ impl App {
     /// kube-apiserver serves some of these paths through a router that allows only GET, and the others through a mux that treats
     /// every method as GET.
     pub(super) async fn document(&self, cx: &RequestContext, head: &Parts) -> Result<Response<Body>, Status> {
-        let (snapshot, info) = (&self.registry.snapshot(), &cx.info);
+        let (snapshot, info) = (self.registry.snapshot(), &cx.info);
         let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
         let produced: Option<&[&str]> = match path {
             "/version" | "/.well-known/openid-configuration" => Some(&["application/json"]),
             "/openid/v1/jwks" => Some(&["application/jwk-set+json"]),
             _ => None,
         };
-        if (produced.is_some() || path.starts_with("/api") && self.discovery(snapshot).routes(path))
+        if (produced.is_some() || path.starts_with("/api") && self.discovery(&snapshot).routes(path))
             && head.method != Method::GET
         {
             return Err(Status::method_not_allowed());
@@ -46,7 +46,8 @@ impl App {
         }
         let found = match path {
             "/version" => Some(respond::json(StatusCode::OK, version::document())),
-            "/metrics" => Some(respond::with_type(
+            // `/metrics/` gets 404. Otherwise an RBAC rule for `/metrics/*` would also grant `/metrics`.
+            "/metrics" if info.path() == path => Some(respond::with_type(
                 StatusCode::OK,
                 HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"),
                 daemon::metrics::render().into(),
@@ -55,22 +56,25 @@ impl App {
             "/openid/v1/jwks" => Some(jwks::keys(&self.tokens)),
             "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, &self.jwks_uri)),
             "" if info.path().len() > 1 => None,
-            _ if info.path() == "/openapi/v3/" => return self.missing_path(snapshot, info.path()),
+            _ if info.path() == "/openapi/v3/" => return self.missing_path(&snapshot, info.path()),
             _ if path.starts_with("/openapi/") => {
+                // A request that waits must not keep an old snapshot, or generate documents for it.
+                drop(snapshot);
                 let _user_turn = self.openapi_user_turns.take(&cx.user, Duration::MAX).await;
-                // Generating a document takes too long for a thread that serves other requests.
-                let (snapshot, path, query, headers) =
-                    (Arc::clone(snapshot), path.to_owned(), query.clone(), headers.clone());
+                let (own_path, query, headers) = (path.to_owned(), query.clone(), headers.clone());
                 let turn = Arc::clone(&self.openapi_turn).lock_owned().await;
+                let snapshot = self.registry.snapshot();
                 let respond = move || {
                     let _turn = turn;
-                    snapshot.openapi().reply(&path, &query, &headers)
+                    snapshot.openapi().reply(&own_path, &query, &headers)
                 };
-                tokio::task::spawn_blocking(respond).await.map_err(Status::internal_error)?
+                // Generating a document takes too long for a thread that serves other requests.
+                let found = tokio::task::spawn_blocking(respond).await.map_err(Status::internal_error)?;
+                return found.map_or_else(|| self.missing_path(&self.registry.snapshot(), path), Ok);
             }
-            _ => self.discovery(snapshot).reply(path, headers)?,
+            _ => self.discovery(&snapshot).reply(path, headers)?,
         };
-        found.map_or_else(|| self.missing_path(snapshot, path), Ok)
+        found.map_or_else(|| self.missing_path(&snapshot, path), Ok)
     }
 
     fn discovery<'a>(&self, snapshot: &'a Snapshot) -> &'a Discovery {
@@ -125,5 +129,30 @@ mod tests {
         assert_eq!(first.await.status(), StatusCode::NOT_FOUND);
         assert!(futures::poll!(&mut other_user).is_ready());
         assert_eq!(second.await.status(), StatusCode::NOT_FOUND);
+    }
+
+    #[tokio::test]
+    async fn an_openapi_request_that_waits_does_not_keep_its_snapshot() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+        let (app, request) = (server.app(), Request::get("/openapi/v2").body(RequestBody::default()).unwrap());
+        tokio::task::yield_now().await;
+        let _running = app.openapi_turn.lock().await;
+        let old = Arc::downgrade(&app.registry.snapshot());
+        let holders = old.strong_count();
+        let mut waiting = Box::pin(Arc::clone(app).serve_local(Arc::new(UserInfo::new("jane", ["x"])), request));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        assert_eq!(old.strong_count(), holders);
+    }
+
+    #[tokio::test]
+    async fn the_metrics_are_not_below_their_own_path() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
+        for (path, code) in [("/metrics", 200), ("/metrics/", 404)] {
+            let request = Request::get(path).body(RequestBody::default()).unwrap();
+            let user = Arc::new(UserInfo::new("admin", ["system:masters"]));
+            assert_eq!(Arc::clone(server.app()).serve_local(user, request).await.status(), code, "{path}");
+        }
     }
 }
