@@ -1,6 +1,6 @@
-//! Limits the rate at which the pods of one namespace make the agent read ConfigMaps and Secrets.
+//! Limits the rate at which the pods of one namespace make the agent read ConfigMaps, Secrets and trust bundles, or request tokens.
 //!
-//! The agent has no cache of them, and a pod that cannot start reads them again every few seconds. These requests have the identity of the
+//! The agent caches only tokens, and a pod that cannot start repeats the other requests every few seconds. They have the identity of the
 //! node, so the API server cannot distinguish the namespaces that cause them.
 
 use crate::locks::Locks;

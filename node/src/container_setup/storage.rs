@@ -133,8 +133,16 @@ impl ContainerSetup {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let (mut bound, mut remote) = (BTreeMap::new(), BTreeMap::new());
         let mut errors = Vec::new();
+        let (tokens, bundles) = (payload::token_projections(pod), payload::trust_bundle_projections(pod));
+        // One token does not count, because nearly all pods need one.
+        self.rates
+            .wait(
+                namespace,
+                state.tokens.requests_for(&tokens).saturating_sub(1) + TrustBundles::requests_for(&bundles),
+            )
+            .await;
         let fetched = async {
-            let failed = state.tokens.ensure(self.client(), pod, payload::token_projections(pod)).await;
+            let failed = state.tokens.ensure(self.client(), pod, tokens).await;
             errors.extend(failed.into_iter().map(|(volume, error)| of_volume(&volume, error)));
             // The volumes of claims stay mounted. Those of CSI drivers can grow.
             let wanted =
@@ -147,7 +155,7 @@ impl ContainerSetup {
                     Bound::Remote(source) => drop(remote.insert(name, source)),
                 }
             }
-            TrustBundles::fetch(self.client(), payload::trust_bundle_projections(pod)).await
+            TrustBundles::fetch(self.client(), bundles).await
         };
         let requester = Requester { client: self.client(), node_name: &self.options().node_name, pod };
         let certified = state.certificates.ensure(&requester, payload::certificate_projections(pod), Timestamp::now());

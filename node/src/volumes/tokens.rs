@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const EXPIRATION_SECONDS: i64 = 3600;
 /// A token is renewed after this time at the latest, as by the kubelet.
 const AGE_HOURS_MAX: i64 = 24;
-/// Different tokens of one pod. The API server decodes the whole pod for each request, at the expense of the node.
+/// Maximum number of different tokens per pod. Their requests count against the node's limits in the API server.
 const TOKENS_MAX: usize = 100;
 
 /// Audience and lifetime. Files for which both are equal share a token, as with the kubelet.
@@ -65,6 +65,13 @@ impl Tokens {
         errors
     }
 
+    /// The number of requests that [`Self::ensure`] would send now.
+    pub fn requests_for(&self, wanted: &[(String, ServiceAccountTokenProjection)]) -> usize {
+        let (keys, now): (BTreeSet<Key>, _) =
+            (wanted.iter().map(|(_, projection)| key(projection)).collect(), Timestamp::now());
+        keys.iter().filter(|key| !self.cached.get(key).is_some_and(|token| token.is_fresh(now))).count().min(TOKENS_MAX)
+    }
+
     /// Returns a token and its expiry. Requests it if it is missing or due for renewal.
     pub async fn get(
         &mut self,
@@ -72,8 +79,6 @@ impl Tokens {
         pod: &Pod,
         projection: &ServiceAccountTokenProjection,
     ) -> Result<(&str, Timestamp), String> {
-        // An expired token must not hide a failed renewal.
-        self.cached.retain(|_, cached| cached.expires > Timestamp::now());
         self.ensure_one(client, pod, projection).await?;
         let cached = &self.cached[&key(projection)];
         Ok((&cached.token, cached.expires))
@@ -92,8 +97,8 @@ impl Tokens {
         }
         match request(client, pod, projection).await {
             Ok((token, expires)) => drop(self.cached.insert(key, CachedToken::new(token, now, expires))),
-            // The old token may still be valid, and the next sync tries again.
-            Err(error) if self.cached.contains_key(&key) => {
+            // The next sync tries again.
+            Err(error) if self.cached.get(&key).is_some_and(|token| token.expires > now) => {
                 tracing::warn!(%error, "failed to renew a service account token; using the old one")
             }
             Err(error) => return Err(format!("failed to fetch token: {error}")),
@@ -166,6 +171,21 @@ mod tests {
         // Only the clock of the node was ahead, or also that of the server.
         for expires in [at(1), at(101)] {
             assert!(!CachedToken::new(String::new(), at(100), expires).is_fresh(at(1)), "{expires}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failed_renewal_is_an_error_once_the_token_has_expired() {
+        // The responses of this server have no token.
+        let (client, projection) =
+            (crate::testing::api::FakeApi::new([]).client(), ServiceAccountTokenProjection::default());
+        let mut pod = Pod::default();
+        pod.metadata.namespace = Some("a".to_owned());
+        for (hours_left, errors) in [(1, 0), (-1, 1)] {
+            let now = Timestamp::now();
+            let old = CachedToken::new(String::new(), now - 100.hours(), now + hours_left.hours());
+            let mut tokens = Tokens { cached: [(key(&projection), old)].into() };
+            assert_eq!(tokens.ensure(&client, &pod, vec![("v".to_owned(), projection.clone())]).await.len(), errors);
         }
     }
 }

@@ -34,6 +34,11 @@ impl Lengths {
 pub struct TrustBundles(BTreeMap<String, Result<Option<String>, String>>);
 
 impl TrustBundles {
+    /// The number of requests that [`Self::fetch`] sends at most.
+    pub fn requests_for(wanted: &[&ClusterTrustBundleProjection]) -> usize {
+        wanted.iter().copied().map(key).collect::<BTreeSet<_>>().len().min(SELECTIONS_MAX)
+    }
+
     /// Fetches the bundles. The error of a selection is returned only by [`Self::get`].
     pub async fn fetch(client: &Client, wanted: Vec<&ClusterTrustBundleProjection>) -> Self {
         let (mut found, mut lengths) = (BTreeMap::new(), Lengths::default());

@@ -401,6 +401,29 @@ async fn a_pod_causes_a_limited_number_of_token_requests() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn tokens_and_trust_bundles_count_for_the_request_rate_of_their_namespace() {
+    let token = |at: usize| json!({"serviceAccountToken": {"path": at.to_string(), "audience": at.to_string()}});
+    let bundle =
+        |at: usize| json!({"clusterTrustBundle": {"path": at.to_string(), "name": at.to_string(), "optional": true}});
+    let cases: [(Value, u128); 3] =
+        [(json!([token(0)]), 0), ((0..51).map(token).collect(), 500), ((0..50).map(bundle).collect(), 500)];
+    for (sources, milliseconds) in cases {
+        let root = tempfile::tempdir().unwrap();
+        let (options, real) = testing::options(root.path());
+        let setup = ContainerSetup::new(FakeApi::new([]).client(), Arc::new(options), real);
+        let pod =
+            pod(json!([{"name": "v", "projected": {"sources": sources}}]), json!([{"name": "v", "mountPath": "/v"}]));
+        // Uses up the burst.
+        setup.rates.wait(pod.metadata.namespace.as_deref().unwrap_or_default(), usize::MAX).await;
+        let began = tokio::time::Instant::now();
+        let _ = setup.ensure_volumes(&pod, &[], &mut State::default()).await;
+        // The paused clock rounds timers up.
+        assert_eq!(began.elapsed().as_millis() / 10 * 10, milliseconds);
+        setup.remove_volumes(&pod).await.unwrap();
+    }
+}
+
 /// Reads the claim `x` for three volumes of a pod. Returns the number of usable volumes, the error and the number of requests.
 async fn fetch_three_times(mut metadata: Value) -> (usize, Option<String>, usize) {
     metadata["name"] = json!("x");
