@@ -93,23 +93,27 @@ fn remove_network(has_own_containerd: bool) -> Result<()> {
 }
 
 /// Retries [`lock`]. A killed server keeps it until its memory is freed, and a new child process until it executes its program.
-fn wait_for_lock(data_dir: &Path, mut pause: impl FnMut()) -> Result<File> {
+fn wait_for_lock(data_dir: &Path, mut pause: impl FnMut()) -> Result<Vec<File>> {
     for _ in 1..LOCK_ATTEMPTS_MAX {
-        if let Ok(file) = lock(data_dir) {
-            return Ok(file);
+        if let Ok(files) = lock(data_dir) {
+            return Ok(files);
         }
         pause();
     }
     lock(data_dir)
 }
 
-/// The lock of the server or agent, so that it cannot start meanwhile.
-fn lock(data_dir: &Path) -> Result<File> {
-    let locks = [("an agent", agent::FOLDER), ("a server", etcd::FOLDER), ("a server", "store/lock")];
-    let found = locks.into_iter().find(|(_, path)| data_dir.join(path).exists());
+/// The locks of the server and the agent, so that neither can start meanwhile. A machine that has changed its role has both.
+fn lock(data_dir: &Path) -> Result<Vec<File>> {
+    let mut locks = vec![("an agent", agent::FOLDER), ("a server", etcd::FOLDER), ("a server", "store/lock")];
+    locks.retain(|(_, path)| data_dir.join(path).exists());
     // A directory that was emptied for another join has none, but its containers still run.
-    let (owner, path) = found.unwrap_or(("another command", "."));
-    files::lock(&data_dir.join(path), || format!("{owner} is running on {}", data_dir.display()))
+    if locks.is_empty() {
+        locks.push(("another command", "."));
+    }
+    let take =
+        |(owner, path)| files::lock(&data_dir.join(path), || format!("{owner} is running on {}", data_dir.display()));
+    locks.into_iter().map(take).collect()
 }
 
 #[cfg(test)]
@@ -172,12 +176,22 @@ mod tests {
     }
 
     #[test]
+    fn the_folder_of_a_former_agent_does_not_hide_the_lock_of_the_server() {
+        let data_dir = tempfile::tempdir().unwrap();
+        fs::create_dir(data_dir.path().join(etcd::FOLDER)).unwrap();
+        let _of_server = lock(data_dir.path()).unwrap();
+        fs::create_dir(data_dir.path().join(agent::FOLDER)).unwrap();
+        let error = lock(data_dir.path()).unwrap_err().to_string();
+        assert!(error.starts_with("a server is running on "), "{error}");
+    }
+
+    #[test]
     fn the_lock_of_a_dying_agent_is_awaited() {
         let data_dir = tempfile::tempdir().unwrap();
         fs::create_dir(data_dir.path().join(agent::FOLDER)).unwrap();
         let held = lock(data_dir.path()).unwrap();
         let error = wait_for_lock(data_dir.path(), || ()).unwrap_err().to_string();
         assert!(error.starts_with("an agent is running on "), "{error}");
-        wait_for_lock(data_dir.path(), || held.unlock().unwrap()).unwrap();
+        wait_for_lock(data_dir.path(), || held[0].unlock().unwrap()).unwrap();
     }
 }

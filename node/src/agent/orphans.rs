@@ -252,9 +252,7 @@ async fn try_to_remove(shared: &Shared, found: Found, is_outdated: impl Fn() -> 
         }
         tracing::info!(pod = sandbox.name, namespace = sandbox.namespace, "removing a sandbox without a pod");
         // The stop of a sandbox kills its containers without SIGTERM.
-        if sandbox.ready
-            && let Err(error) = shared.stop_deleted_containers(&sandbox.uid).await
-        {
+        if let Err(error) = shared.stop_deleted_containers(&sandbox.uid).await {
             tracing::debug!(pod = sandbox.name, %error, "failed to stop containers without a pod; killing them");
         }
         let removed = async {

@@ -64,6 +64,18 @@ pub(crate) async fn run_containers(runtime: &FaultyRuntime, uid: &str, names: &[
     }
 }
 
+/// Starts a container in a new sandbox, and ends only the process of the sandbox.
+async fn run_in_dead_sandbox(runtime: &FaultyRuntime, pod: &SandboxConfig) {
+    let sandbox = runtime.inner.run_pod_sandbox(pod).await.unwrap();
+    let container = runtime.inner.create_container(&sandbox, &ContainerConfig::default(), pod).await.unwrap();
+    runtime.inner.start_container(&container).await.unwrap();
+    runtime.inner.kill_sandbox_process(&sandbox);
+}
+
+async fn has_running_containers(runtime: &FaultyRuntime, uid: &str) -> bool {
+    runtime.inner.list_containers(Some(uid)).await.unwrap().iter().any(|one| one.state == ContainerState::Running)
+}
+
 /// Waits until `is_true` returns true.
 async fn until(is_true: impl Fn() -> bool) {
     let checks = async {

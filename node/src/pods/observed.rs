@@ -82,16 +82,20 @@ impl Observed {
         self.all(name).next()
     }
 
-    /// Containers that are running or may be running: after a crash the runtime reports some as unknown.
+    /// The containers for which [`may_run`] is true.
     pub fn running(&self) -> impl Iterator<Item = &ContainerStatus> {
-        let may_run = [ContainerState::Running, ContainerState::Unknown];
-        self.containers.iter().filter(move |container| may_run.contains(&container.state))
+        self.containers.iter().filter(|container| may_run(container))
     }
 
     /// True if no container is running and no sandbox is ready.
     pub fn is_stopped(&self) -> bool {
         self.running().next().is_none() && self.sandboxes.iter().all(|sandbox| !sandbox.ready)
     }
+}
+
+/// True if a container is running or may be running: after a crash the runtime reports some as unknown.
+pub(crate) fn may_run(container: &ContainerStatus) -> bool {
+    matches!(container.state, ContainerState::Running | ContainerState::Unknown)
 }
 
 /// The sandboxes of all pods of the node.

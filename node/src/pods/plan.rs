@@ -413,7 +413,7 @@ fn exit_code(container: &Container, observed: &Observed, health: &Health) -> Opt
 }
 
 /// `Always`, `OnFailure` or `Never`: the container's own policy, or else the pod's.
-fn policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
+pub(super) fn policy<'a>(spec: &'a PodSpec, container: &'a Container) -> &'a str {
     container.restart_policy.as_deref().or(spec.restart_policy.as_deref()).unwrap_or("Always")
 }
 

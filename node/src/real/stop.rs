@@ -3,11 +3,12 @@
 use super::{configure_containerd, run_containerd};
 use crate::agent::StartError;
 use crate::cgroups;
+use crate::pods::observed::may_run;
 use crate::pods::worker::interrupted;
 use daemon::Supervisor;
 use futures::future::{join_all, try_join_all};
 use node_cri::supervise::Tools;
-use node_cri::{Client, ContainerState, ContainerStatus, Error, Runtime};
+use node_cri::{Client, ContainerStatus, Error, Runtime};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -49,19 +50,19 @@ pub async fn stop_containers(directory: &Path, tools: Tools, has_installed_cni: 
 async fn stop_all(root: &Path, runtime: &dyn Runtime, ready: Vec<String>) -> Result<usize, Error> {
     let containers = runtime.list_containers(None).await?;
     // Otherwise a program that exits with 0 on SIGTERM would complete its Job.
-    interrupted::record_without_agent(root, containers.iter().filter(|one| one.state == ContainerState::Running));
+    interrupted::record_without_agent(root, containers.iter().filter(|one| may_run(one)));
     let sandboxes = with_processes(ready, containers);
     let stops = sandboxes.iter().map(|(sandbox, containers)| stop(runtime, sandbox, containers));
     join_all(stops).await.into_iter().collect::<Result<Vec<()>, Error>>()?;
     Ok(sandboxes.len())
 }
 
-/// The ids of the sandboxes that have processes, each with those of its running containers.
+/// The ids of the sandboxes that have processes, each with those of its containers that may be running.
 fn with_processes(ready: Vec<String>, containers: Vec<ContainerStatus>) -> BTreeMap<String, Vec<String>> {
     let mut sandboxes: BTreeMap<_, _> = ready.into_iter().map(|id| (id, Vec::new())).collect();
     // Containers keep running if the process of their sandbox ends, or if containerd loses track of it.
     for container in containers {
-        if container.state == ContainerState::Running {
+        if may_run(&container) {
             sandboxes.entry(container.sandbox_id).or_default().push(container.id);
         }
     }
@@ -87,6 +88,8 @@ mod tests {
         runtime.start_container(&container).await.unwrap();
         let containers = runtime.list_containers(None).await.unwrap();
         assert_eq!(with_processes(vec![id.clone()], Vec::new()), [(id.clone(), Vec::new())].into());
+        let unknown = ContainerStatus { state: node_cri::ContainerState::Unknown, ..containers[0].clone() };
+        assert_eq!(with_processes(Vec::new(), vec![unknown]).len(), 1);
         assert_eq!(with_processes(Vec::new(), containers), [(id, vec![container.clone()])].into());
         runtime.crash(&container, 1);
         assert!(with_processes(Vec::new(), runtime.list_containers(None).await.unwrap()).is_empty());

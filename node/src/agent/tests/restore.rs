@@ -95,6 +95,29 @@ async fn a_restored_pod_also_waits_if_the_list_of_all_sandboxes_is_too_long() {
     check_wait_for_successor(runtime).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_restored_pod_waits_for_the_containers_of_a_successor_whose_sandbox_has_ended() {
+    let (runtime, mut pod) = (FaultyRuntime::new(), pod("db-0"));
+    pod["status"]["containerStatuses"] = json!([{"name": "c"}]);
+    let newer = SandboxConfig { name: "db-0".into(), namespace: "a".into(), uid: "newer".into(), ..Default::default() };
+    run_in_dead_sandbox(&runtime, &newer).await;
+    for call in ["stop_container", "stop_pod_sandbox"] {
+        runtime.inject(call, Fault::Takes(Duration::from_secs(30)));
+    }
+    let _node = start_real_node(&FakeApi::new([("nodes", node()), ("pods", pod)]), &runtime).await;
+    until(|| runtime.was_called("run_pod_sandbox")).await;
+    assert!(!has_running_containers(&runtime, "newer").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn containers_without_a_pod_get_a_grace_period_although_their_sandbox_has_ended() {
+    let runtime = FaultyRuntime::new();
+    run_in_dead_sandbox(&runtime, &SandboxConfig { uid: "newer".into(), ..Default::default() }).await;
+    let _node = start_real_node(&FakeApi::new([("nodes", node())]), &runtime).await;
+    until(|| runtime.was_called("stop_pod_sandbox")).await;
+    assert!(runtime.was_called("stop_container"));
+}
+
 async fn check_wait_for_successor(runtime: FaultyRuntime) {
     let mut pod = pod("db-0");
     pod["status"]["containerStatuses"] = json!([{"name": "c"}]);

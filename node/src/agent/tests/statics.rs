@@ -153,3 +153,18 @@ async fn a_manifest_that_changed_while_the_agent_was_stopped_replaces_its_pod_wi
     assert!(runtime.inner.list_pod_sandboxes(Some(&old.uid)).await.unwrap().iter().all(|sandbox| !sandbox.ready));
     supervisor.shut_down();
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_old_version_of_a_static_pod_is_stopped_although_its_sandbox_has_ended() {
+    let (root, runtime, supervisor) = (tempfile::tempdir().unwrap(), FaultyRuntime::new(), Supervisor::new());
+    let manifest = root.path().join("p.json");
+    write_manifest(&manifest);
+    let (name, namespace, uid) = ("p-n1".to_owned(), "default".to_owned(), "0".repeat(32));
+    let old = SandboxConfig { name, namespace, uid, ..Default::default() };
+    run_in_dead_sandbox(&runtime, &old).await;
+    let (api, options) = (FakeApi::new([]), options_with_manifest(root.path(), &manifest));
+    start(api.client(), options, Arc::new(runtime.clone()), Duration::ZERO, &supervisor).await.unwrap();
+    until(|| runtime.was_called("run_pod_sandbox")).await;
+    assert!(!has_running_containers(&runtime, &old.uid).await);
+    supervisor.shut_down();
+}

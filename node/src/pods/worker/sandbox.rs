@@ -76,8 +76,13 @@ impl Worker {
                 && is_static_uid(&other.uid)
                 && self.shared.roster.get(&other.uid).is_none()
         };
-        for old in AllSandboxes::read(runtime).await?.list.iter().filter(|one| one.ready && is_old_version(one)) {
+        let mut sandboxes = AllSandboxes::read(runtime).await?.list;
+        sandboxes.retain(is_old_version);
+        for old in &sandboxes {
             let observed = Observed::read(runtime, &old.uid).await?;
+            if observed.is_stopped() {
+                continue;
+            }
             try_join_all(observed.running().map(|one| runtime.stop_container(&one.id, grace(pod, None)))).await?;
             runtime.stop_pod_sandbox(&old.id).await?;
             self.shared.release_addresses(&old.uid);
@@ -88,20 +93,23 @@ impl Worker {
     /// Fails while a deleted pod still runs that may use the identity or the volumes of this one. The restore of a backup removes newer
     /// pods and brings their predecessors back at the same time.
     async fn require_stopped_successors(&self, pod: &Pod) -> Result<(), Failure> {
-        let sandboxes = AllSandboxes::read(self.shared.runtime.as_ref()).await?.list;
-        let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
-        let has_claims = volumes.any(|volume| volume.persistent_volume_claim.is_some());
-        let may_conflict = |other: &&SandboxStatus| {
+        let mut sandboxes = AllSandboxes::read(self.shared.runtime.as_ref()).await?.list;
+        let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+        let has_claims = volumes.iter().any(|volume| volume.persistent_volume_claim.is_some());
+        let may_conflict = |other: &SandboxStatus| {
             // Static pods have no claims, and are not removed while their manifests are unreadable.
             let may_share_claims = has_claims && !is_static_uid(&other.uid);
             pod.metadata.namespace.as_ref() == Some(&other.namespace)
                 && (may_share_claims || pod.metadata.name.as_ref() == Some(&other.name))
         };
-        match sandboxes.iter().filter(may_conflict).find(|one| one.ready && self.shared.roster.get(&one.uid).is_none())
-        {
-            Some(other) => Err(Failure::Sandbox(format!("the deleted pod {} is still running", other.name))),
-            None => Ok(()),
+        sandboxes.retain(|other| may_conflict(other) && self.shared.roster.get(&other.uid).is_none());
+        for other in &sandboxes {
+            // Containers keep running if only the process of their sandbox ends.
+            if other.ready || !Observed::read(self.shared.runtime.as_ref(), &other.uid).await?.is_stopped() {
+                return Err(Failure::Sandbox(format!("the deleted pod {} is still running", other.name)));
+            }
         }
+        Ok(())
     }
 
     pub(super) async fn sandbox_config(&self, pod: &Pod, attempt: u32) -> Result<SandboxConfig, Failure> {

@@ -7,6 +7,7 @@ use crate::hooks;
 use crate::pods::decoded::Decoded;
 use crate::pods::observed::{Observed, uid};
 use crate::pods::overdue::enforce_stop;
+use crate::pods::plan;
 use crate::pods::termination_order::TerminationOrder;
 use crate::probes::handler::Target;
 use crate::probes::{self, Probes};
@@ -100,7 +101,8 @@ impl Worker {
                 self.shared.recorder.pod(pod, Some(&one.name), false, "Killing", message);
             }
             // If the agent restarts before it reports an eviction or a shutdown, exit code 0 must not count as success.
-            let is_retried = pod.spec.as_ref().is_some_and(|spec| spec.restart_policy.as_deref() == Some("OnFailure"));
+            let is_retried =
+                pod.spec.iter().any(|spec| spec.containers.iter().any(|one| plan::policy(spec, one) == "OnFailure"));
             if is_retried && self.health.termination.is_some() && !self.context.has_succeeded {
                 self.interrupted.add(observed.running());
             }

@@ -146,6 +146,12 @@ async fn a_deleted_pod_fails_if_its_final_status_is_too_large() {
     }
 }
 
+/// An eviction with a grace period of 5 s.
+fn eviction() -> plan::PodFailure {
+    let (reason, event, message) = Default::default();
+    plan::PodFailure { reason, event, message, grace_seconds: Some(5), is_disruption: true }
+}
+
 /// The time after which `work` reports the pod `p` as overdue; `None` if it does not within ten minutes.
 async fn time_until_overdue(shared: &Shared, work: impl Future) -> Option<u64> {
     let began = tokio::time::Instant::now();
@@ -174,7 +180,20 @@ async fn only_the_stop_of_a_whole_pod_is_enforced_and_only_after_its_grace_perio
     assert_eq!(time_until_overdue(&shared, worker.stop_pod(&pod, &observed, None)).await, Some(70));
     assert_eq!(time_until_overdue(&shared, shared.stop_deleted_containers("p")).await, Some(11));
     // No worker runs, as if it waited for the start of a container.
-    let (reason, event, message) = Default::default();
-    let eviction = plan::PodFailure { reason, event, message, grace_seconds: Some(5), is_disruption: true };
-    assert_eq!(time_until_overdue(&shared, crate::eviction::terminate(&shared, &pod, eviction)).await, Some(15));
+    assert_eq!(time_until_overdue(&shared, crate::eviction::terminate(&shared, &pod, eviction())).await, Some(15));
+}
+
+#[tokio::test]
+async fn an_eviction_records_a_container_whose_own_policy_is_on_failure() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), FaultyRuntime::new());
+    run_containers(&runtime, "p", &["c"], "web").await;
+    let observed = Observed::read(&runtime, "p").await.unwrap();
+    let shared = Arc::new(Shared { runtime: Arc::new(runtime), ..shared(folder.path()) });
+    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "restartPolicy": "OnFailure"}]});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(json!({"metadata": {"uid": "p"}, "spec": spec})).unwrap());
+    let (_sender, receiver) = watch::channel(Arc::clone(&pod));
+    let mut worker = Worker::new(shared, receiver, None, Arc::default(), CancellationToken::new());
+    worker.health.termination = Some(eviction());
+    worker.stop_pod(&pod, &observed, None).await.unwrap();
+    assert_eq!(worker.interrupted.names(&observed), ["c".to_owned()].into());
 }
