@@ -84,7 +84,9 @@ impl Worker {
                 continue;
             }
             try_join_all(observed.running().map(|one| runtime.stop_container(&one.id, grace(pod, None)))).await?;
-            runtime.stop_pod_sandbox(&old.id).await?;
+            for sandbox in &observed.sandboxes {
+                runtime.stop_pod_sandbox(&sandbox.id).await?;
+            }
             self.shared.release_addresses(&old.uid);
         }
         Ok(())
