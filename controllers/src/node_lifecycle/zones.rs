@@ -2,6 +2,9 @@
 //!
 //! If many nodes fail at once, the cause is more likely the network or the control plane, and their pods still run. The limits
 //! are the defaults of kube-controller-manager.
+//!
+//! Each zone allows one new taint per interval, called a *turn*. Failed nodes wait for their turns in a queue. A node can use its turn
+//! only when the controller checks it, so others may overtake a node whose checks are slow.
 
 use super::plan::{has_failed, is_ready};
 use indexmap::IndexMap;
@@ -50,6 +53,7 @@ struct Zone {
 }
 
 impl Zones {
+    /// Counts the nodes of each zone, and removes those from its queue that no longer wait. Does nothing if the counts are recent.
     pub(super) fn count(&mut self, nodes: impl FnOnce() -> Vec<Arc<Node>>, now: Instant) {
         if self.counted.is_some_and(|counted| now - counted < COUNTS_AGE_MAX) {
             return;
@@ -92,6 +96,7 @@ impl Zones {
         let is_first = zone.waiting.insert_full(name.clone(), now).0 == 0;
         let delay = if is_first { Duration::ZERO } else { OVERTAKE_DELAY };
         let is_due = |interval| zone.last_taint.is_none_or(|last| now - last >= interval + delay);
+        // `insert` is false if this node has already overtaken the first one.
         if !zone.interval().is_some_and(is_due) || !(is_first || zone.overtaking.insert(name.clone())) {
             return false;
         }

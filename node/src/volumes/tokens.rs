@@ -65,7 +65,7 @@ impl Tokens {
         errors
     }
 
-    /// The number of requests that [`Self::ensure`] would send now.
+    /// The number of requests that [`Self::ensure`] would send now, at most.
     pub fn requests_for(&self, wanted: &[(String, ServiceAccountTokenProjection)]) -> usize {
         let (keys, now): (BTreeSet<Key>, _) =
             (wanted.iter().map(|(_, projection)| key(projection)).collect(), Timestamp::now());

@@ -18,7 +18,7 @@ const ACCOUNTS: GroupResource<'static> = GroupResource { group: "", resource: "s
 /// The digests of a pod's audiences, kept with its stored version. Otherwise each of its tokens would need a decoding of
 /// the pod, which can take 50 ms.
 const AUDIENCES: EncodingKey = EncodingKey("admission/audiences");
-/// Length of these digests. They take less than a third of the JSON of their sources.
+/// Length of these digests. It is less than a third of the JSON that names a token in a pod.
 const DIGEST_BYTES: usize = 16;
 
 /// Checks a TokenRequest for a service account in the namespace of the request.
@@ -57,8 +57,8 @@ pub(crate) async fn check(registry: &Registry, cx: &Cx<'_>, account: &str, reque
     if pod.encoding(AUDIENCES).is_some_and(|known| known.as_chunks().0.contains(&digest(audience))) {
         return Ok(());
     }
-    let (stored, pod) =
-        (&pod, registry.decode_in_turn(cx.user, &pod).await.map_err(|error| pods.status(&error, name))?);
+    let stored = pod;
+    let pod = registry.decode_in_turn(cx.user, &stored).await.map_err(|error| pods.status(&error, name))?;
     stored.encoded(AUDIENCES, |_| audiences(&pod).collect::<HashSet<_>>().into_iter().flat_map(digest).collect());
     if audiences(&pod).any(|projected| projected == audience) {
         return Ok(());

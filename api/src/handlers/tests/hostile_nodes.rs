@@ -138,7 +138,7 @@ async fn a_large_pod_is_decoded_only_for_the_first_of_its_tokens() {
         tokio::time::timeout(std::time::Duration::from_secs(5), reply).await.ok().map(|reply| reply.code)
     };
     assert_eq!([ask("a").await, ask("other").await], [Some(201), Some(403)]);
-    // Keeps the turn that a decoding needs.
+    // Blocks the node's queue for decoding large objects, so that a request that decodes the pod times out.
     let mut turn = Box::pin(server.handlers.registry().wait_for_turn(&node));
     assert!(futures::poll!(&mut turn).is_pending());
     assert_eq!([ask("b").await, ask("other").await], [Some(201), None]);

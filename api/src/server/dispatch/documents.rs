@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_metrics_are_not_below_their_own_path() {
+    async fn the_path_of_the_metrics_gets_404_with_a_final_slash() {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
         let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
         for (path, code) in [("/metrics", 200), ("/metrics/", 404)] {

@@ -79,6 +79,7 @@ impl Worker {
         let mut sandboxes = AllSandboxes::read(runtime).await?.list;
         sandboxes.retain(is_old_version);
         for old in &sandboxes {
+            // A sandbox that is not ready can still have running containers.
             let observed = Observed::read(runtime, &old.uid).await?;
             if observed.is_stopped() {
                 continue;
