@@ -18,7 +18,7 @@ impl App {
     /// Responds to a path that is not a resource.
     ///
     /// kube-apiserver serves some of these paths through a router that allows only GET, and the others through a mux that treats
-    /// every method as GET.
+    /// every method as GET. Only the router ignores a final slash. If the mux did too, an RBAC rule for `/metrics/*` would grant `/metrics`.
     pub(super) async fn document(&self, cx: &RequestContext, head: &Parts) -> Result<Response<Body>, Status> {
         let (snapshot, info) = (self.registry.snapshot(), &cx.info);
         let (path, headers) = (info.path().trim_end_matches('/'), &head.headers);
@@ -27,6 +27,9 @@ impl App {
             "/openid/v1/jwks" => Some(&["application/jwk-set+json"]),
             _ => None,
         };
+        // Restores the final slash for paths of the mux. The root is matched as "".
+        let path =
+            if produced.is_some() || path.starts_with("/api") || info.path() == "/" { path } else { info.path() };
         if (produced.is_some() || path.starts_with("/api") && self.discovery(&snapshot).routes(path))
             && head.method != Method::GET
         {
@@ -46,8 +49,7 @@ impl App {
         }
         let found = match path {
             "/version" => Some(respond::json(StatusCode::OK, version::document())),
-            // `/metrics/` gets 404. Otherwise an RBAC rule for `/metrics/*` would also grant `/metrics`.
-            "/metrics" if info.path() == path => Some(respond::with_type(
+            "/metrics" => Some(respond::with_type(
                 StatusCode::OK,
                 HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"),
                 daemon::metrics::render().into(),
@@ -55,8 +57,6 @@ impl App {
             "/metrics/slis" => Some(self.health.slis().await),
             "/openid/v1/jwks" => Some(jwks::keys(&self.tokens)),
             "/.well-known/openid-configuration" => Some(jwks::configuration(&self.tokens, &self.jwks_uri)),
-            "" if info.path().len() > 1 => None,
-            _ if info.path() == "/openapi/v3/" => return self.missing_path(&snapshot, info.path()),
             _ if path.starts_with("/openapi/") => {
                 // A request that waits must not keep an old snapshot, or generate documents for it.
                 drop(snapshot);
@@ -146,10 +146,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_path_of_the_metrics_gets_404_with_a_final_slash() {
+    async fn a_final_slash_is_ignored_only_where_kube_apiserver_ignores_it() {
         let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
         let server = audit::tests::start("None", Mode::Batch, folder.path().join("log"), &supervisor).await;
-        for (path, code) in [("/metrics", 200), ("/metrics/", 404)] {
+        for (path, code) in [
+            ("/", 200),
+            ("/version/", 200),
+            ("/apis/", 200),
+            ("/openid/v1/jwks/", 200),
+            ("/metrics", 200),
+            ("/metrics/", 404),
+            ("/metrics/slis/", 404),
+            ("/openapi/v2/", 404),
+            ("/openapi/v3/api/v1/", 404),
+        ] {
             let request = Request::get(path).body(RequestBody::default()).unwrap();
             let user = Arc::new(UserInfo::new("admin", ["system:masters"]));
             assert_eq!(Arc::clone(server.app()).serve_local(user, request).await.status(), code, "{path}");
