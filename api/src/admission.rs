@@ -35,6 +35,8 @@ mod taint_nodes;
 pub(crate) mod topology_labels;
 mod webhook_users;
 
+pub(crate) use machine_volumes::undo_annotations_of_machine;
+
 use crate::registry::memory::Reserved;
 use crate::registry::{Cx, Kind, Part, Registry};
 use api_machinery::status::Status;
@@ -134,7 +136,6 @@ pub(crate) async fn create(
             default_class::set(registry, &default_class::INGRESS, object).await?
         }
         ("", "persistentvolumes") => {
-            machine_volumes::drop_reserved_annotations(kind, cx, object, None);
             machine_volumes::create(registry, kind, cx, object).await?;
             if has(Plugin::StorageObjectInUseProtection) {
                 storage::protect(kind, object);
@@ -182,7 +183,6 @@ pub async fn update(
     old: &Value,
 ) -> Result<(), Status> {
     scheduling_group::drop_if_disabled(registry, kind, new, Some(old));
-    machine_volumes::drop_reserved_annotations(kind, cx, new, Some(old));
     machine_volumes::update(kind, cx, new, old)?;
     let has = |plugin| registry.plugins().has(plugin);
     node_restriction::update(kind, cx, new, old)?;

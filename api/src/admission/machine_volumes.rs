@@ -9,24 +9,22 @@ use api_machinery::{meta, value};
 use api_storage::ReadRevision;
 use serde_json::{Value, json};
 
-/// Annotations that a machine may not set.
-const RESERVED_ANNOTATIONS: [&str; 2] = [
-    // With it, kube-controller-manager offers a volume to all namespaces if its claim is bound to another volume.
-    "pv.kubernetes.io/bound-by-controller",
-    // With it, another provisioner would delete the path that the machine has chosen.
-    "pv.kubernetes.io/migrated-to",
-];
+/// The only annotation that a machine may set.
+const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
-/// Removes [`RESERVED_ANNOTATIONS`] that a machine adds or changes. This is no error, because agents of earlier releases set the first.
-pub(super) fn drop_reserved_annotations(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
+/// Undoes a machine's changes to all annotations except [`PROVISIONED_BY`], because controllers trust them. With `bound-by-controller`,
+/// kube-controller-manager can offer the volume to all namespaces. With `migrated-to`, another provisioner deletes its path.
+///
+/// The request is not rejected, because agents of earlier releases set `bound-by-controller`. Unlike the plugins, this does not run
+/// again after webhooks, whose annotations must stay.
+pub(crate) fn undo_annotations_of_machine(kind: &Kind, cx: &Cx<'_>, new: &mut Value, old: Option<&Value>) {
     if node_of(kind, cx).is_none() {
         return;
     }
-    for name in RESERVED_ANNOTATIONS {
-        if meta::annotation(new, name) != old.and_then(|old| meta::annotation(old, name)) {
-            value::remove(new, &["metadata", "annotations", name]);
-        }
-    }
+    let mut kept = old.and_then(|old| old["metadata"]["annotations"].as_object()).cloned().unwrap_or_default();
+    kept.remove(PROVISIONED_BY);
+    kept.extend(meta::annotation(new, PROVISIONED_BY).map(|name| (PROVISIONED_BY.to_owned(), name.into())));
+    value::set(new, &["metadata", "annotations"], kept);
 }
 
 /// Checks a new volume: a claim must wait for it on this node.
@@ -92,7 +90,7 @@ fn is_own(node: &str, volume: &Value) -> bool {
     !node.is_empty()
         && source_types(&volume["spec"]).eq(["local"])
         && volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"] == json!([term])
-        && volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
+        && volume["metadata"]["annotations"][PROVISIONED_BY] == PROVISIONER
 }
 
 /// The claim may already be bound to this volume, so that a repeated request of the provisioner gets 409.

@@ -98,6 +98,7 @@ impl Registry {
                 self.reserve_managed_fields(cx, object, None)?
             }
         };
+        admission::undo_annotations_of_machine(kind, cx, object, None);
         let mut memory = admission::create(self, kind, cx, object).await?;
         memory.extend([defaults, managed_fields].into_iter().filter(Reserved::is_counted));
         if let Some(request) = Request::new(self, kind, cx, Operation::Create, object) {

@@ -231,6 +231,7 @@ impl Registry {
             None => None,
         };
         if part != Part::Exact {
+            admission::undo_annotations_of_machine(kind, cx, &mut new, Some(old));
             admission::update(self, kind, cx, part, &mut new, old).await?;
         }
         if let Some(request) = dynamic::Request::new(self, kind, cx, dynamic::Operation::Update(old, part), &new) {

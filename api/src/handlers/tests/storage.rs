@@ -120,15 +120,31 @@ async fn admission_rejects_a_second_source_in_the_volume_of_a_machine() {
 
 #[tokio::test]
 async fn a_machine_cannot_mark_its_volume_as_bound_by_the_controller() {
-    check_reserved_annotation("pv.kubernetes.io/bound-by-controller").await;
+    check_machine_cannot_add("pv.kubernetes.io/bound-by-controller").await;
 }
 
 #[tokio::test]
 async fn a_machine_cannot_hand_its_volume_to_another_provisioner() {
-    check_reserved_annotation("pv.kubernetes.io/migrated-to").await;
+    check_machine_cannot_add("pv.kubernetes.io/migrated-to").await;
 }
 
-async fn check_reserved_annotation(name: &str) {
+#[tokio::test]
+async fn a_machine_cannot_change_the_annotations_of_other_controllers() {
+    check_machine_cannot_add("example.com/backup").await;
+    let mut server = Server::start().await;
+    let mut volume = request_volume(&server, "c", PROVISIONER).await;
+    volume["metadata"]["annotations"]["example.com/backup"] = json!("daily");
+    server.post(VOLUMES, &volume).await.expect(201);
+    server.user = machine();
+    let path = format!("{VOLUMES}/{}", volume["metadata"]["name"].as_str().unwrap());
+    for value in [json!("never"), Value::Null] {
+        let patch = json!({"metadata": {"annotations": {"example.com/backup": value}}});
+        let patched = server.patch(&path, "merge-patch", &patch).await.expect(200);
+        assert_eq!(patched["metadata"]["annotations"], volume["metadata"]["annotations"]);
+    }
+}
+
+async fn check_machine_cannot_add(name: &str) {
     let mut server = Server::start().await;
     let mut volume = request_volume(&server, "c", PROVISIONER).await;
     volume["metadata"]["annotations"][name] = json!("yes");

@@ -66,6 +66,8 @@ pub(super) async fn backend() -> testing::Server {
                 let [path, value] = ["path", "value"].map(|key| metadata["annotations"][key].as_str().unwrap());
                 add(path, serde_json::from_str(value).unwrap())
             }
+            "/late-claim" if metadata["labels"]["containers"].is_string() => add("/spec/claimRef/uid", json!("other")),
+            "/backup" => add("/metadata/annotations/backup", json!("daily")),
             "/unbind" => add("/spec", json!({})),
             "/mistype" => add("/data", json!(1)),
             _ => json!({}),
@@ -438,14 +440,22 @@ async fn of_two_updates_that_create_an_object_the_second_changes_it() {
 #[tokio::test]
 async fn the_volume_of_a_machine_is_checked_after_a_reinvoked_webhook() {
     let (mut server, backend) = (Server::start().await, backend().await);
-    let mut volume = super::storage::request_volume(&server, "c", api_machinery::machines::PROVISIONER).await;
-    volume["metadata"]["annotations"]["path"] = json!("/spec/claimRef/uid");
-    volume["metadata"]["annotations"]["value"] = json!(r#""other""#);
-    let late = with(hook(&backend, "late", "*"), json!({"reinvocationPolicy": "IfNeeded"}));
+    let volume = super::storage::request_volume(&server, "c", api_machinery::machines::PROVISIONER).await;
+    let late = with(hook(&backend, "late-claim", "*"), json!({"reinvocationPolicy": "IfNeeded"}));
     server.hooks("mutating", &[late, hook(&backend, "count", "*")]).await;
     server.user = super::storage::machine();
     let status = server.post(super::storage::VOLUMES, &volume).await.expect(403);
     assert!(status["message"].as_str().unwrap().contains("claims that wait on its node"), "{status}");
+}
+
+#[tokio::test]
+async fn a_webhook_can_annotate_the_volume_of_a_machine() {
+    let (mut server, backend) = (Server::start().await, backend().await);
+    let volume = super::storage::request_volume(&server, "c", api_machinery::machines::PROVISIONER).await;
+    server.hooks("mutating", &[hook(&backend, "backup", "*")]).await;
+    server.user = super::storage::machine();
+    let created = server.post(super::storage::VOLUMES, &volume).await.expect(201);
+    assert_eq!(created["metadata"]["annotations"]["backup"], "daily");
 }
 
 #[tokio::test]
