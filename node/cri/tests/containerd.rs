@@ -179,6 +179,7 @@ async fn scenario(directory: &Path) {
     hostile_images::deeply_nested_folders_are_removed_with_their_container(&client, &pod, directory).await;
     hostile_images::an_invalid_stop_signal_does_not_keep_a_container_running(&client, &pod).await;
     hostile_images::a_failed_pull_does_not_block_an_image_without_a_pin(&client, &pod, directory).await;
+    hostile_images::without_a_pin_a_container_starts_only_with_the_files_of_its_image(&client, &importer, &pod).await;
     hostile_images::a_forged_manifest_does_not_block_an_image_volume(&client, directory).await;
     hostile_images::a_moved_tag_does_not_replace_the_files_of_another_image(&client, &pod, directory).await;
     stop.cancel();

@@ -5,10 +5,13 @@
 //!
 //! A *pin* is a name with both a tag and a digest. Such names are sorted first, and a pull never creates one.
 //! Users of the [`Client`] do not see pins. They are removed with their image, and are unrelated to the CRI field `pinned`.
+//!
+//! CRI learns of a pin in its event loop, which a tenant can block. So a container is also created without a pin, and its layers are
+//! checked before it starts.
 
-use super::{Client, proto};
+use super::{CALL_TIMEOUT, Client, call, convert, proto};
 use crate::image::Importer;
-use crate::runtime::{Error, ErrorKind, Result};
+use crate::runtime::{Error, ErrorKind, Result, Runtime};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,8 +27,16 @@ const LISTING_PERIOD: Duration = Duration::from_millis(20);
 /// Time that CRI gets to repair the names of an image.
 const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 
+/// A part of the verbose status of an image in containerd.
+#[derive(serde::Deserialize)]
+struct ImageInfo {
+    #[serde(rename = "chainID")]
+    chain_id: String,
+}
+
 impl Client {
-    /// Adds a pin to an image of the agent's own containerd, unless it has one. After an error the image must not be used.
+    /// Adds a pin to an image of the agent's own containerd, unless it has one. After an error, the files that containerd
+    /// takes for the image can be those of another one.
     pub(super) async fn pin(&self, name: &str) -> Result<()> {
         let Some(importer) = &self.importer else { return Ok(()) };
         let image = self.existing_image(name).await?;
@@ -44,6 +55,31 @@ impl Client {
             tokio::time::sleep(REPAIR_PAUSE).await;
         }
         Ok(())
+    }
+
+    /// Checks that a new container has the files of its image, and removes it otherwise.
+    pub(super) async fn check_layers_or_remove(&self, container: &str, image: &str) -> Result<()> {
+        let Err(error) = self.check_layers(container, image).await else { return Ok(()) };
+        if let Err(error) = self.remove_container(container).await {
+            // The agent never starts a container that it has not just created.
+            tracing::warn!(container, %error, "failed to remove a container whose layers were rejected");
+        }
+        Err(error)
+    }
+
+    /// Compares chain IDs: digests over all layers. That of an image follows from its ID, and containerd verifies it when it unpacks.
+    async fn check_layers(&self, container: &str, image: &str) -> Result<()> {
+        let Some(importer) = &self.importer else { return Ok(()) };
+        let request = proto::ImageStatusRequest { image: Some(convert::image_spec(image)), verbose: true };
+        let status = call(request, CALL_TIMEOUT, async |call| self.images.clone().image_status(call).await).await?;
+        let info = status.info.get("info").and_then(|json| serde_json::from_str::<ImageInfo>(json).ok());
+        let missing = || Error::new(ErrorKind::Other, format!("containerd reports no chain ID for the image {image}"));
+        if info.ok_or_else(missing)?.chain_id == importer.parent_of_snapshot(container).await? {
+            return Ok(());
+        }
+        let message =
+            format!("a name of the image {image} leads to the files of another image; pull or import it again");
+        Err(Error::new(ErrorKind::Other, message))
     }
 
     async fn add_pin(&self, importer: &Importer, image: &proto::Image) -> Result<()> {

@@ -38,6 +38,14 @@ impl Importer {
         Ok(names.lines().filter(|name| name.starts_with("sha256:")).map(str::to_owned).collect())
     }
 
+    /// The snapshot with the image's layers below the writable layer of a container. Its name is their chain ID.
+    pub(crate) async fn parent_of_snapshot(&self, container: &str) -> Result<String> {
+        let output = self.run_ctr(&["snapshots", "info", container]).await?;
+        let info: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
+        let missing = || Error::new(ErrorKind::Other, format!("ctr reports no layers for the container {container}"));
+        info["Parent"].as_str().map(str::to_owned).ok_or_else(missing)
+    }
+
     async fn run_ctr(&self, arguments: &[&str]) -> Result<String> {
         let failed = |cause: &str| Error::new(ErrorKind::Other, format!("ctr {}: {cause}", arguments.join(" ")));
         let mut command = Command::from(crate::child::command(&self.ctr));

@@ -1,7 +1,7 @@
 //! Images from the registry of an attacker.
 
 use super::remove_sandbox;
-use node_cri::image::{PAUSE_IMAGE, tar};
+use node_cri::image::{Importer, PAUSE_IMAGE, tar};
 use node_cri::{Client, ContainerConfig, ContainerState, Runtime, SandboxConfig};
 use parking_lot::Mutex;
 use rustix::net::sockopt::socket_peercred;
@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
@@ -124,6 +125,35 @@ pub(super) async fn a_failed_pull_does_not_block_an_image_without_a_pin(
     let sandbox = client.run_pod_sandbox(pod).await.unwrap();
     run(client, &sandbox, pod, "victim", image).await;
     remove_sandbox(client, &sandbox).await;
+}
+
+/// The `ctr` of this test adds no names. For the client, that is the same as a blocked event loop in CRI.
+pub(super) async fn without_a_pin_a_container_starts_only_with_the_files_of_its_image(
+    client: &Client,
+    importer: &Importer,
+    pod: &SandboxConfig,
+) {
+    let ctr = importer.socket.with_file_name("ctr-without-tag");
+    let script = format!("#!/bin/sh\n[ \"$6\" = tag ] || exec {} \"$@\"\n", importer.ctr.display());
+    std::fs::write(&ctr, script).unwrap();
+    std::fs::set_permissions(&ctr, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let (registry, without_pins) = (Registry::start(), Client::connect(&importer.socket));
+    let blocked = without_pins.clone().supervised(Importer { ctr, ..importer.clone() }, |_| Ok(()));
+    let mut configs = Vec::new();
+    for name in ["intact", "replaced"] {
+        let image = without_pins.pull_image(&registry.tag(name, &registry.image(name, "TERM")), None).await.unwrap();
+        configs.push(ContainerConfig { name: name.to_owned(), image, ..ContainerConfig::default() });
+    }
+    let evil = registry.incomplete_index(&registry.image("foreign", "TERM"));
+    let _ = without_pins.pull_image(&registry.tag("replaced", &evil), None).await;
+
+    let sandbox = client.run_pod_sandbox(pod).await.unwrap();
+    let create = |number: usize| blocked.create_container(&sandbox, &configs[number], pod);
+    let (intact, replaced) = tokio::join!(create(0), create(1));
+    let created = client.list_containers(Some(&pod.uid)).await.unwrap();
+    remove_sandbox(client, &sandbox).await;
+    assert_eq!(Vec::from_iter(created.into_iter().map(|container| container.id)), [intact.unwrap()]);
+    assert!(replaced.unwrap_err().message.contains("files of another image"));
 }
 
 pub(super) async fn a_forged_manifest_does_not_block_an_image_volume(client: &Client, directory: &Path) {
