@@ -286,6 +286,14 @@ mod tests {
     }
 
     #[test]
+    fn a_constrained_grant_does_not_hold_for_machines() {
+        for (group, is_granted) in [("dev", true), ("raftsman:machines", false)] {
+            let sent = [("impersonate-user", "raftsman:machine:n1"), ("impersonate-group", group)];
+            assert_eq!(request("/api/v1/pods", op(), &sent).is_ok(), is_granted, "{group}");
+        }
+    }
+
+    #[test]
     fn a_name_that_no_service_account_can_have_is_that_of_a_user() {
         for name in ["system:serviceaccount:a:Bad Name", "system:serviceaccount:a.b:bot"] {
             let error = impersonate(op(), &[("impersonate-user", name)]).expect_err("granted for service accounts");

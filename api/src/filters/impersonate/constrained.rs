@@ -14,6 +14,7 @@ use crate::auth::user::{MASTERS, NODES};
 use crate::filters::request_info::RequestInfo;
 use crate::resources::check;
 use api_machinery::field::{ErrorList, Path};
+use api_machinery::machines;
 use api_machinery::names::is_dns1123_subdomain;
 
 const ASSOCIATED_NODE_KEYS: &str = "authentication.kubernetes.io/associated-node-keys";
@@ -53,7 +54,8 @@ impl Identity {
     /// The modes that can apply to this identity.
     fn modes(&self, user: &UserInfo) -> &'static [&'static str] {
         let has_only_name = self.uid.is_empty() && self.groups.is_empty() && self.extra.is_empty();
-        let is_ordinary = self.groups.iter().all(|group| !group.is_empty() && group != MASTERS)
+        // Machines open the tunnel of their node with GET, so a grant for reads would let a user take over that tunnel.
+        let is_ordinary = self.groups.iter().all(|group| !["", MASTERS, machines::GROUP].contains(&group.as_str()))
             && self.extra.iter().all(|(key, values)| is_extra_key(key) && !values.contains(&String::new()));
         let runs_on = |node: &str| {
             user.name.starts_with("system:serviceaccount:")
