@@ -53,6 +53,7 @@ impl Strategy for ResourceClaim {
     fn prepare_for_status_update(&self, _cx: &Cx<'_>, new: &mut Value, old: &Value) {
         keep_all_but_status(new, old);
         keep_metadata(new, old);
+        status::prepare_allocation(new, old);
         status::drop_deallocated(new, old);
     }
 

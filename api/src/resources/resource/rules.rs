@@ -242,7 +242,11 @@ fn default_request(request: &mut Value) {
     if text(request, "allocationMode") == "ExactCount" {
         default_absent(request, "count", 1);
     }
-    items_mut(request, "tolerations").for_each(|toleration| default_absent(toleration, "operator", "Equal"));
+    default_tolerations(request);
+}
+
+pub(super) fn default_tolerations(object: &mut Value) {
+    items_mut(object, "tolerations").for_each(|toleration| default_absent(toleration, "operator", "Equal"));
 }
 
 #[cfg(test)]

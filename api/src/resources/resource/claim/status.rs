@@ -7,7 +7,7 @@ use crate::auth::authz::{Attributes, Authorizer};
 use crate::registry::strategy::Cx;
 use crate::resources::check;
 use crate::resources::pod_spec::affinity::validate_node_selector;
-use crate::resources::value::{has, list, remove, same, set, text};
+use crate::resources::value::{has, items_mut, list, remove, same, set, text};
 use api_machinery::addresses::parse_cidr;
 use api_machinery::field::{Error, ErrorList, Path};
 use api_machinery::status::Status;
@@ -37,6 +37,19 @@ fn allocated(claim: &Value) -> BTreeSet<[&str; 4]> {
 /// As [`same`], but empty differs from absent: an empty allocation makes a claim allocated, and an empty selector matches no node.
 fn same_allocation(a: &Value, b: &Value) -> bool {
     a.is_null() == b.is_null() && has(a, "nodeSelector") == has(b, "nodeSelector") && same(a, b)
+}
+
+/// Sets the default of tolerations, and removes `skipNodeOperations`, whose feature is disabled by default in kube-apiserver.
+pub(super) fn prepare_allocation(new: &mut Value, old: &Value) {
+    // An allocation cannot change, and earlier releases have stored it without these steps.
+    if same_allocation(&new["status"]["allocation"], &old["status"]["allocation"]) {
+        return;
+    }
+    let Some(devices) = new.pointer_mut("/status/allocation/devices") else { return };
+    for result in items_mut(devices, "results") {
+        remove(result, "skipNodeOperations");
+        rules::default_tolerations(result);
+    }
 }
 
 /// Removes the reports about devices that are no longer allocated.
@@ -100,6 +113,7 @@ fn validate_allocation(allocation: &Value, names: &Names<'_>, path: &Path, error
         rules::pool_name(text(result, "pool"), &path.child("pool"), errors);
         rules::device_name(result, "device", path, errors);
         rules::binding_conditions(result, path, errors);
+        rules::tolerations(result, path, errors);
         validate_share(result, path, errors);
     });
     items(devices, "config", 2 * CONFIGS_MAX, &devices_path, errors, |config, path, errors| {

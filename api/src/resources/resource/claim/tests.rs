@@ -1,5 +1,5 @@
 use super::*;
-use crate::resources::testing::{created, errors_of, messages, row};
+use crate::resources::testing::{created, errors_of, messages, row, with_cx};
 
 fn claim(devices: Value) -> Value {
     json!({"metadata": {"name": "a", "namespace": "b", "creationTimestamp": "2026-01-01T00:00:00Z"},
@@ -104,4 +104,30 @@ fn a_claim_compiles_a_limited_number_of_patterns() {
         ResourceClaim.validate(&object).len()
     };
     assert_eq!([15, 16].map(errors), [1, 0]);
+}
+
+#[test]
+fn the_tolerations_of_an_allocation_are_validated() {
+    let old = created(&ResourceClaim, claim(json!({"requests": [request("r")]})));
+    let mut new = old.clone();
+    new["status"] = json!({"allocation": {"devices": {"results": [{"request": "r", "driver": "x.io", "pool": "n",
+        "device": "gpu-0", "tolerations": [{"operator": "Exists", "value": "v"}]}]}}});
+    assert_eq!(
+        messages(ResourceClaim.validate_status_update(&new, &old)),
+        [
+            "status.allocation.devices.results[0].tolerations[0].value: Invalid value: \"v\": must be empty for operator `Exists`"
+        ]
+    );
+}
+
+#[test]
+fn an_allocation_gets_defaults_and_loses_disabled_fields_unless_it_is_unchanged() {
+    let with = |result| json!({"status": {"allocation": {"devices": {"results": [result]}}}});
+    let sent = with(json!({"tolerations": [{"key": "k"}], "skipNodeOperations": ["*"]}));
+    let prepared = with(json!({"tolerations": [{"key": "k", "operator": "Equal"}]}));
+    for (old, wanted) in [(json!({}), prepared.clone()), (prepared.clone(), prepared), (sent.clone(), sent.clone())] {
+        let mut new = sent.clone();
+        with_cx(|cx| ResourceClaim.prepare_for_status_update(cx, &mut new, &old));
+        assert_eq!(new["status"], wanted["status"]);
+    }
 }
