@@ -168,11 +168,11 @@ impl Bootstrap {
         if greeting != Greeting::default() {
             self.record_report(from, &greeting);
         }
-        let held = LogId::new_term_index(greeting.last_term, greeting.last_index);
+        let own = self.greeting();
         let reply = Greeting {
-            entries_lost: acknowledged.is_some_and(|last| last > held),
+            entries_lost: has_lost_entries(&greeting, acknowledged, own.term),
             removed: self.is_removed(from, greeting.membership_index),
-            ..self.greeting()
+            ..own
         };
         Ok(reply.encode_to_vec().into())
     }
@@ -279,6 +279,7 @@ impl Bootstrap {
             committed_index: committed.map_or(0, |committed| committed.index),
             membership_index: self.membership_index(),
             removed: false,
+            term: self.own.log.vote().map_or(0, |vote| vote.leader_id.term),
         }
     }
 
@@ -336,6 +337,30 @@ impl From<&Greeting> for Report {
             log_id: greeting.log_id,
             bootstrapped: greeting.bootstrapped,
             agreed: (!greeting.bootstrap.is_empty()).then(|| agreed.collect()),
+        }
+    }
+}
+
+/// True if the caller lacks an entry that it has acknowledged to the leader of `term`.
+///
+/// A caller with a later term may have truncated that entry for a new leader. Its directory cannot be a copy from before
+/// that acknowledgement, because it stored its term afterwards.
+fn has_lost_entries(caller: &Greeting, acknowledged: Option<LogId>, term: u64) -> bool {
+    let held = LogId::new_term_index(caller.last_term, caller.last_index);
+    caller.term <= term && acknowledged.is_some_and(|last| last > held)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_caller_with_a_later_term_has_not_lost_entries() {
+        // Earlier releases send no term.
+        for (term, last_index, is_lost) in [(2, 100, false), (2, 99, true), (0, 99, true), (3, 99, false)] {
+            let caller = Greeting { term, last_term: 2, last_index, ..Greeting::default() };
+            let acknowledged = Some(LogId::new_term_index(2, 100));
+            assert_eq!(has_lost_entries(&caller, acknowledged, 2), is_lost, "{term} {last_index}");
         }
     }
 }

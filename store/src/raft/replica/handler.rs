@@ -199,4 +199,16 @@ mod tests {
         append(replica, entry(), long).await.unwrap().unwrap();
         member.shut_down().await;
     }
+
+    #[tokio::test]
+    async fn a_greeting_has_the_term_of_its_sender() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = crate::Config { segment_bytes: 1 << 20, ..crate::Config::single(folder.path()) };
+        let member = crate::start(config, &daemon::Supervisor::new()).await.unwrap();
+        member.client().put(PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
+        let reply = member.local_store().replica().bootstrap.handle_greeting(2, &Bytes::new(), None).unwrap();
+        let greeting: crate::peer::proto::Greeting = prost::Message::decode(reply).unwrap();
+        assert!(greeting.term > 0 && greeting.term == greeting.last_term, "{greeting:?}");
+        member.shut_down().await;
+    }
 }
