@@ -174,6 +174,31 @@ async fn clients_continue_after_a_server_is_restored_from_a_backup_under_load() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_whose_data_is_moved_away_ends_and_harms_neither_copy() -> Result<()> {
+    let mut server = Server::start(0).await?;
+    let (data_dir, maps) = (server.data_dir(), Api::<ConfigMap>::default_namespaced(server.client().await?));
+    let [backup, moved] = ["backup", "moved"].map(|name| data_dir.with_file_name(name));
+    succeeds(&raftsman(&["backup", "save"], &[&backup, Path::new("--data-dir"), &data_dir])?)?;
+    maps.create(&PostParams::default(), &serde_json::from_str(r#"{"metadata": {"name": "late"}}"#)?).await?;
+    std::fs::rename(&data_dir, &moved)?;
+    succeeds(&raftsman(&["restore"], &[&backup, Path::new("--data-dir"), &data_dir])?)?;
+    until("the server has ended", async || Ok(server.process().check().is_err())).await?;
+    let log = server.process().log_tail();
+    ensure!(log.contains("the store was moved or removed"), "{log}");
+
+    server.crash()?;
+    server.until_ready().await?;
+    ensure!(maps.get_opt("late").await?.is_none(), "the restored store has a later write");
+    server.restart_after(|data_dir| {
+        std::fs::remove_dir_all(data_dir)?;
+        Ok(std::fs::rename(&moved, data_dir)?)
+    })?;
+    server.until_ready().await?;
+    Api::<ConfigMap>::default_namespaced(server.client().await?).get("late").await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_warns_if_the_given_raise_of_revisions_is_below_the_default() -> Result<()> {
     let (folder, server) = (tempfile::tempdir()?, Server::start(0).await?);
     let backup = folder.path().join("backup");

@@ -7,6 +7,7 @@ mod https;
 mod join;
 mod kubeconfig;
 mod local_socket;
+mod moved_store;
 mod network;
 mod open_files;
 mod pki;
