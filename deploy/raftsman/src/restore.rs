@@ -252,7 +252,7 @@ mod tests {
                 initial_cluster: members.map(str::to_owned),
                 initial_cluster_token: String::new(),
                 initial_advertise_peer_urls: None,
-                restore_id: Some("1-1".parse().unwrap()),
+                restore_id: Some("1-1-1".parse().unwrap()),
                 bump_revision: None,
             };
             let error = super::run(&arguments).unwrap_err().to_string();

@@ -38,6 +38,8 @@ const UNKNOWN_AGE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub struct Origin {
     nonce: u64,
     pub(super) raise: i64,
+    /// The beginning of the backup's hash. With another backup, the raise could be too small or put revisions far ahead of the clock.
+    backup: u32,
 }
 
 /// A finished restore.
@@ -60,6 +62,11 @@ pub enum RestoreError {
     /// The revisions cannot be raised so far.
     #[error("revisions cannot be raised by {0}: they would not stay between 1 and 2^63")]
     Raise(i64),
+    /// The origin was made for another backup.
+    #[error(
+        "--restore-id belongs to another backup: restore all members from the same file, the first one without --restore-id"
+    )]
+    OtherBackup,
     /// Backup or directory failed.
     #[error("failed to restore the state: {0}")]
     Io(#[from] io::Error),
@@ -77,7 +84,7 @@ impl Origin {
         if raise < 1 || archive.revision().checked_add(raise).is_none() {
             return Err(RestoreError::Raise(raise));
         }
-        Ok(Self { nonce: rand::random(), raise })
+        Ok(Self { nonce: rand::random(), raise, backup: short_hash(archive) })
     }
 
     /// The number by which revisions are raised.
@@ -100,7 +107,7 @@ impl Origin {
 
 impl fmt::Display for Origin {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:x}-{}", self.nonce, self.raise)
+        write!(formatter, "{:x}-{}-{:08x}", self.nonce, self.raise, self.backup)
     }
 }
 
@@ -109,12 +116,18 @@ impl FromStr for Origin {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = || {
-            let (nonce, raise) = text.split_once('-')?;
-            let origin = Self { nonce: u64::from_str_radix(nonce, 16).ok()?, raise: raise.parse().ok()? };
+            let [nonce, raise, backup] = Vec::from_iter(text.split('-')).try_into().ok()?;
+            let (nonce, backup) = (u64::from_str_radix(nonce, 16).ok()?, u32::from_str_radix(backup, 16).ok()?);
+            let origin = Self { nonce, raise: raise.parse().ok()?, backup };
             (origin.raise > 0).then_some(origin)
         };
         parse().ok_or_else(|| format!("{text:?} is not an id that `raftsman restore` printed"))
     }
+}
+
+fn short_hash(archive: &Archive) -> u32 {
+    let [a, b, c, d, ..] = archive.hash();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 /// The raise for a backup with revisions from `first` to `last`. `created` and `now` are Unix times. Revisions get ahead of the clock
@@ -145,6 +158,9 @@ fn raise_to_clock(last: i64, now: Duration) -> i64 {
 pub fn restore(archive: &Archive, config: &Config, origin: Origin) -> Result<Restored, RestoreError> {
     if !config.members().iter().any(|(name, _)| *name == config.name) {
         return Err(RestoreError::Config(format!("this member, {:?}, is missing from --initial-cluster", config.name)));
+    }
+    if origin.backup != short_hash(archive) {
+        return Err(RestoreError::OtherBackup);
     }
     let revision = archive.revision().checked_add(origin.raise).ok_or(RestoreError::Raise(origin.raise))?;
     let meta = Meta { revision, compacted: revision };
@@ -226,9 +242,9 @@ mod tests {
 
     #[test]
     fn an_origin_survives_the_round_trip_as_text() {
-        let origin = Origin { nonce: 0xab, raise: 17 };
+        let origin = Origin { nonce: 0xab, raise: 17, backup: 0xcd };
         assert_eq!(origin.to_string().parse(), Ok(origin));
-        for text in ["", "ab", "ab-", "ab--5", "ab-0", "x-1"] {
+        for text in ["", "ab", "ab-17", "ab--1", "ab--5-1", "ab-0-1", "x-1-1", "ab-1-x"] {
             assert!(text.parse::<Origin>().is_err(), "{text}");
         }
     }

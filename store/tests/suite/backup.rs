@@ -225,6 +225,17 @@ async fn a_snapshot_over_etcds_wire_ends_with_its_hash_and_can_be_restored() {
     assert_eq!(restore_single(&backup, &folder.path().join("new")).keys, 1);
 }
 
+#[tokio::test]
+async fn the_id_of_a_restore_is_rejected_for_another_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((member, first), second) = (member_with_backup(&folder).await, folder.path().join("second"));
+    save(&member, &second).await;
+    member.shut_down().await;
+    let id = Origin::new(&Archive::open(&first).unwrap(), None).unwrap().to_string();
+    let outcome = restore(&Archive::open(&second).unwrap(), &single(&folder.path().join("new")), id.parse().unwrap());
+    assert!(outcome.unwrap_err().to_string().contains("another backup"));
+}
+
 // proves: ST-27
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_restored_from_one_backup_are_one_cluster() {
