@@ -185,7 +185,7 @@ fn save_stopped(data_dir: &Path, target: Target) -> Result<Target> {
 
 impl Verify {
     fn run(self) -> Result<()> {
-        let archive = Archive::open(&self.file)?;
+        let archive = Archive::open(&self.file).with_context(|| self.file.display().to_string())?;
         let keys = archive.count_keys().context("the state in the backup cannot be restored")?;
         let files = archive.files()?;
         let has_keys = attached::check(&files);

@@ -52,12 +52,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         bail!("--restore-id needs several members in --initial-cluster: name all of them, or omit --restore-id");
     }
     let staging = Staging::begin(&arguments.data_dir)?;
-    let archive = Archive::open(&arguments.file)?;
+    let archive = Archive::open(&arguments.file).with_context(|| arguments.file.display().to_string())?;
     let files = archive.files()?;
     // Only the backup of a server has settings. A server's store is in a subdirectory.
     let settings = files.iter().find(|file| file.name == SETTINGS_FILE);
     let settings = settings.map(|file| settings::Settings::parse(&file.content)).transpose()?;
     let is_server = settings.is_some();
+    if is_server && let Some((_, url)) = members.iter().find(|(_, url)| url.starts_with("http://")) {
+        bail!("--initial-cluster: {url} must begin with https://, because servers reach each other with TLS");
+    }
     let name = arguments.name.clone().or_else(|| settings.as_ref()?.name()).unwrap_or_else(|| "default".to_owned());
     let store_dir = if is_server { staging.path().join("store") } else { staging.path().to_owned() };
     let store_config = store::Config {
@@ -166,6 +169,22 @@ mod tests {
         assert_eq!(crate::files::read_private(&new.join("pki/audit-policy-file")).unwrap(), "policy");
         assert!(!lost.exists(), "a restore writes only to its data directory");
         assert_eq!(config::Settings::read(&new.join(SETTINGS_FILE)).unwrap().audit_policy_file, Some(lost));
+    }
+
+    #[test]
+    fn a_missing_file_and_a_peer_without_tls_are_named_before_anything_is_restored() {
+        let folder = tempfile::tempdir().unwrap();
+        let [old, new, backup, typo] = ["old", "new", "backup", "typo"].map(|name| folder.path().join(name));
+        create_keys_and_store(&old);
+        run(&["backup", "save"], [&backup, &old]);
+        for (file, wanted) in [(&typo, "typo"), (&backup, "must begin with https://")] {
+            let paths = [file, &new].map(|path| path.to_str().unwrap());
+            let flags =
+                ["raftsman", "restore", paths[0], "--data-dir", paths[1], "--initial-cluster=default=http://a:1"];
+            let crate::Command::Restore(arguments) = crate::Arguments::parse_from(flags).command else { panic!() };
+            let error = super::run(&arguments).unwrap_err();
+            assert!(error.to_string().contains(wanted) && !new.exists(), "{error:#}");
+        }
     }
 
     #[test]
