@@ -70,13 +70,13 @@ impl Kinds {
 
     /// True if the kind is namespaced; `None` if the server does not serve it.
     pub(super) fn is_namespaced(&self, api_version: &str, kind: &str) -> Option<bool> {
-        self.0.lock().get(&(api_version.to_owned(), kind.to_owned())).map(|entry| entry.kind.namespaced)
+        find(&self.0.lock(), api_version, kind).map(|entry| entry.kind.namespaced)
     }
 
     /// Client for the kind of an object, if the server serves it.
     pub(super) fn api(&self, client: &Client, identity: &Identity) -> Option<Api<DynamicObject>> {
         let kinds = self.0.lock();
-        let Entry { kind, .. } = kinds.get(&(identity.api_version.clone(), identity.kind.clone()))?;
+        let Entry { kind, .. } = find(&kinds, &identity.api_version, &identity.kind)?;
         Some(if kind.namespaced {
             Api::namespaced_with(client.clone(), &identity.namespace, &kind.resource)
         } else {
@@ -103,6 +103,14 @@ impl Kinds {
     fn lists(&self) -> Vec<Arc<dyn FullList>> {
         self.0.lock().values().filter_map(|entry| entry.list.clone()).collect()
     }
+}
+
+/// As in the REST mapper of client-go, a kind is also found by its name in lower case.
+fn find<'a>(kinds: &'a HashMap<Name, Entry>, api_version: &str, kind: &str) -> Option<&'a Entry> {
+    let has_name =
+        |name: &Name| name.0 == api_version && name.1.bytes().map(|byte| byte.to_ascii_lowercase()).eq(kind.bytes());
+    let exact = kinds.get(&(api_version.to_owned(), kind.to_owned()));
+    exact.or_else(|| kinds.iter().find(|(name, _)| has_name(name)).map(|(_, entry)| entry))
 }
 
 fn name(kind: &Kind) -> Name {

@@ -410,3 +410,18 @@ async fn orphaning_skips_the_other_dependents_of_a_kind_after_a_slow_failure() {
     let count = |resource| writes.iter().filter(|write| write.contains(resource)).count();
     assert_eq!(["configmaps", "nodes"].map(count), [1, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_kind_of_an_owner_can_be_in_lower_case() {
+    let owned = |name, kind, owner| {
+        object(name, &[json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": owner})], &[])
+    };
+    let mut cluster = Cluster::new([
+        object("alive", &[], &[]),
+        owned("kept", "configmap", "alive"),
+        owned("orphan", "configmap", "gone"),
+        owned("unknown", "Configmap", "gone"),
+    ]);
+    cluster.run_until_idle().await;
+    assert_eq!(cluster.remaining(), ["alive", "kept", "unknown"]);
+}
