@@ -1,9 +1,9 @@
 //! Namespace controller: deletes the contents of a terminating namespace and then its finalizer (kube-controller-manager:
 //! `pkg/controller/namespace`).
 //!
-//! Discovery returns the kinds to delete, so that kinds added later are included. Pods are deleted first, since they may
-//! still use other objects. The namespace is read from the server each time: an informer may still show a deleted namespace
-//! when a new one of the same name exists.
+//! Discovery returns the kinds to delete, so that kinds added later are included. Pods and Jobs are deleted first. The other
+//! objects are deleted when no pod is left, since pods may still use them. The namespace is read from the server each time: an informer
+//! may still show a deleted namespace when a new one of the same name exists.
 
 mod empty;
 pub mod plan;

@@ -21,7 +21,10 @@ const LISTED_MAX: u32 = 500;
 /// Maximum number of finalizers that the condition of a namespace names. The first ones in alphabetical order are kept.
 const FINALIZER_NAMES_MAX: usize = 256;
 
-/// Deletes all objects, first the pods and the others when no pod is left. Returns the objects that remain and all errors.
+/// Deletes all objects: first pods and Jobs, and the others when no pod is left. Returns the objects that remain and all errors.
+///
+/// Unlike in kube-controller-manager, Jobs do not wait for the pods. A Job with `backoffLimitPerIndex` keeps its finalizer on a deleted
+/// pod until it has created a new one, which a terminating namespace rejects.
 pub(super) async fn empty(client: &Client, namespace: &Namespace) -> Findings {
     let mut findings = Findings::default();
     let (mut kinds, gaps) = match discover::kinds_and_gaps(client).await {
@@ -37,15 +40,11 @@ pub(super) async fn empty(client: &Client, namespace: &Namespace) -> Findings {
             && kind.supports("list")
             && (kind.supports("deletecollection") || kind.supports("delete"))
     });
-    kinds.sort_by_key(|kind| !is_pods(kind));
-    for kind in &kinds {
-        if let Err(error) = empty_kind(client, namespace, kind, &mut findings).await {
-            findings.deletion.push(error_message(&error));
-        }
-        if is_pods(kind) && !findings.is_empty() {
-            break;
-        }
-    }
+    let (pods, others): (Vec<_>, Vec<_>) = kinds.iter().partition(|kind| is_resource(kind, "", "pods"));
+    empty_kinds(client, namespace, pods, &mut findings).await;
+    let pods_may_remain = !findings.is_empty();
+    let others = others.into_iter().filter(|kind| !pods_may_remain || is_resource(kind, "batch", "jobs")).collect();
+    empty_kinds(client, namespace, others, &mut findings).await;
     if !gaps.is_empty() {
         let failed: Vec<String> =
             gaps.iter().map(|gap| format!("{gap}: stale GroupVersion discovery: {gap}")).collect();
@@ -56,6 +55,14 @@ pub(super) async fn empty(client: &Client, namespace: &Namespace) -> Findings {
         ));
     }
     findings
+}
+
+async fn empty_kinds(client: &Client, namespace: &Namespace, kinds: Vec<&Kind>, findings: &mut Findings) {
+    for kind in kinds {
+        if let Err(error) = empty_kind(client, namespace, kind, findings).await {
+            findings.deletion.push(error_message(&error));
+        }
+    }
 }
 
 async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings: &mut Findings) -> Result<(), Error> {
@@ -110,7 +117,7 @@ async fn empty_kind(client: &Client, emptied: &Namespace, kind: &Kind, findings:
     let (group, version, plural) = (&kind.resource.group, &kind.resource.version, &kind.resource.plural);
     findings.remaining.insert(format!("{plural}.{group}"), left + unlisted);
     // Pods need time to stop, and finalizers delay a deletion. Other objects must be gone by now.
-    if !is_pods(kind) && !has_finalizers {
+    if !is_resource(kind, "", "pods") && !has_finalizers {
         findings.deletion.push(format!(
             "unexpected items still remain in namespace: {namespace} for gvr: {group}/{version}, Resource={plural}"
         ));
@@ -153,8 +160,8 @@ async fn delete_each(api: &Api<DynamicObject>) -> Result<(), Error> {
     }
 }
 
-fn is_pods(kind: &Kind) -> bool {
-    kind.resource.group.is_empty() && kind.resource.plural == "pods"
+fn is_resource(kind: &Kind, group: &str, plural: &str) -> bool {
+    kind.resource.group == group && kind.resource.plural == plural
 }
 
 /// Updates the conditions of the namespace, unless it already has those that follow from the findings.

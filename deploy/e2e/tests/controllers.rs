@@ -240,3 +240,18 @@ async fn a_suspended_job_deletes_its_pods_and_a_deleted_one_leaves_none_behind()
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_with_a_limit_per_index_does_not_keep_its_namespace() -> Result<()> {
+    let server = Server::start(0).await?;
+    let client = server.client().await?;
+    let (namespaces, jobs) = (Api::<Namespace>::all(client.clone()), Api::<Job>::namespaced(client.clone(), "n"));
+    create(&namespaces, json!({"metadata": {"name": "n"}})).await?;
+    until(&Api::<ServiceAccount>::namespaced(client, "n"), "default", |account| account.is_some()).await?;
+    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "busybox"}]}});
+    let spec = json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": 2, "template": template});
+    create(&jobs, json!({"metadata": {"name": "j"}, "spec": spec})).await?;
+    until(&jobs, "j", |job| has_active(job, 1)).await?;
+    namespaces.delete("n", &DeleteParams::default()).await?;
+    until(&namespaces, "n", |namespace| namespace.is_none()).await.map(drop)
+}
