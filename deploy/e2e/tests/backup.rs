@@ -183,8 +183,8 @@ async fn a_server_whose_data_is_moved_away_ends_and_harms_neither_copy() -> Resu
     std::fs::rename(&data_dir, &moved)?;
     succeeds(&raftsman(&["restore"], &[&backup, Path::new("--data-dir"), &data_dir])?)?;
     until("the server has ended", async || Ok(server.process().check().is_err())).await?;
-    let log = server.process().log_tail();
-    ensure!(log.contains("the store was moved or removed"), "{log}");
+    let end = server.process().check().unwrap_err().to_string();
+    ensure!(end.contains("exit status: 78") && end.contains("the store was moved or removed"), "{end}");
 
     server.crash()?;
     server.until_ready().await?;

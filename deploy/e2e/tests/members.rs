@@ -223,6 +223,33 @@ async fn a_lost_server_is_replaced_and_the_last_one_goes_on_alone() -> Result<()
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_server_stays_stopped_and_its_reset_finds_the_quorum_of_the_others() -> Result<()> {
+    let mut servers = Servers::prepare(&[0, 0, 0])?;
+    for index in 0..3 {
+        servers.start(index)?;
+    }
+    for index in 0..3 {
+        servers.until_ready(index).await?;
+    }
+    // The leader is certain to have its own removal in its log.
+    servers.run(0, &["leader", "move", "s2"])?;
+    // A removal needs members that have been connected for some time.
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    while let Err(error) = servers.run(0, &["member", "remove", "s2"]) {
+        ensure!(Instant::now() < deadline, "{error:#}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    servers.until_ended(2).await?;
+    let rejected = servers.run(2, &["member", "reset"]).map_err(|error| format!("{error:#}"));
+    ensure!(rejected.as_ref().is_err_and(|error| error.contains("still have a quorum")), "{rejected:?}");
+    servers.start(2)?;
+    servers.until_ended(2).await?;
+    let end = servers.process_mut(2).as_mut().context("no process")?.check().unwrap_err().to_string();
+    ensure!(end.contains("exit status: 78"), "{end}");
+    Ok(())
+}
+
 async fn create(maps: &Api<ConfigMap>, name: &str) -> Result<()> {
     let map = serde_json::from_value(json!({ "metadata": { "name": name } }))?;
     maps.create(&PostParams::default(), &map).await.map(drop).with_context(|| format!("creating {name}"))

@@ -92,6 +92,10 @@ enum Command {
     Completion(completion::Arguments),
 }
 
+/// Exit status after which systemd does not restart the server (`RestartPreventExitStatus`). Its data directory is or will be emptied,
+/// and a restart would begin a new cluster there, which can take the virtual address of the old one.
+const STAY_STOPPED: u8 = 78;
+
 fn main() -> ExitCode {
     let outcome = parse_and_run();
     daemon::logs::flush();
@@ -99,7 +103,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             daemon::logs::print_before_exit(&format!("error: {}", message(&error)));
-            ExitCode::FAILURE
+            let is_removed = matches!(error.downcast_ref(), Some(::store::StartError::Removed(_)));
+            if is_removed { ExitCode::from(STAY_STOPPED) } else { ExitCode::FAILURE }
         }
     }
 }

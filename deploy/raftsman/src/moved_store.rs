@@ -1,7 +1,7 @@
 //! Ends the process if its store is moved or removed while it runs.
 //!
 //! RocksDB creates its files by path. If a backup is restored at that path meanwhile, the next flush overwrites files of the restored
-//! store, and leaves the moved one with references to files that it lacks. A shutdown flushes too, so the process aborts. Its log has
+//! store, and leaves the moved one with references to files that it lacks. A shutdown flushes too, so the process exits at once. Its log has
 //! all acknowledged writes, as after a crash.
 
 use anyhow::{Context, Result};
@@ -15,7 +15,7 @@ use std::time::Duration;
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// Starts a thread that checks the lock file of a store until the process ends. The store may not exist yet.
-pub(crate) fn abort_if_moved(store_dir: &Path) -> Result<()> {
+pub(crate) fn exit_if_moved(store_dir: &Path) -> Result<()> {
     let path = store_dir.join("lock");
     let check = move || {
         // Kept open, so that no new file gets its inode.
@@ -27,9 +27,10 @@ pub(crate) fn abort_if_moved(store_dir: &Path) -> Result<()> {
         tracing::error!(
             path = %path.display(),
             fatal = true,
-            "the store was moved or removed while it was running; aborting, so that no other data at its path is overwritten"
+            "the store was moved or removed while it was running; exiting, so that no other data at its path is overwritten"
         );
-        std::process::abort();
+        // Unlike `std::process::exit`, this does not wait for a running compaction of RocksDB.
+        signal_hook::low_level::exit(crate::STAY_STOPPED.into());
     };
     std::thread::Builder::new().name("moved-store".into()).spawn(check).map(drop).context("failed to start a thread")
 }

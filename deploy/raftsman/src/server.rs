@@ -97,7 +97,7 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
         return etcd::serve(&config, settings, &stages).await;
     }
     ensure!(!config.data_dir.join(etcd::FOLDER).exists(), "the state of this server is in etcd: give --etcd-servers");
-    crate::moved_store::abort_if_moved(&config.data_dir.join("store"))?;
+    crate::moved_store::exit_if_moved(&config.data_dir.join("store"))?;
     let ControlPlane { pki, certificates, authorities, member, api, backup_source } = tokio::select! {
         biased;
         started = start_control_plane(&config, &stages) => started?,

@@ -173,7 +173,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         if let Some(wal_dir) = &wal_dir {
             paths::link_wal(&data_dir, wal_dir).with_context(|| format!("--wal-dir {}", wal_dir.display()))?;
         }
-        crate::moved_store::abort_if_moved(&data_dir)?;
+        crate::moved_store::exit_if_moved(&data_dir)?;
         let member = store::start(config, &supervisor).await?;
         crate::backup::socket::serve(crate::backup::attached::Source::new(&data_dir), member.backups(), &supervisor);
         crate::member::socket::serve(&data_dir, member.members(), member.overview(), None, &supervisor);

@@ -44,7 +44,14 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let own_last = recovered.state.applied().map(LogIdRecord::from).map_or((0, 0), |last| (last.term, last.index));
     recovered.close_async().await?;
 
-    let tls = membership.get_node(&identity.member_id).and_then(|node| tls(&node.name));
+    // The membership lacks this member if the log has its removal.
+    let name = match membership.get_node(&identity.member_id) {
+        Some(node) => Some(node.name.clone()),
+        None => {
+            data_dir::member_name(data_dir).map_err(|error| StartError::DataDir { path: data_dir.to_owned(), error })?
+        }
+    };
+    let tls = name.and_then(|name| tls(&name));
     let others: Vec<_> = membership.nodes().filter(|(id, _)| **id != identity.member_id).collect();
     if tls.is_none() && others.iter().flat_map(|(_, node)| &node.peer_urls).any(|url| url.starts_with("https://")) {
         return Ok(Quorum::Unknown);
