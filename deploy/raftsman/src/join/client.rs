@@ -55,8 +55,9 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     crate::restore::finish(&data_dir)?;
     ensure!(
         !crate::server::has_store(&data_dir) && !data_dir.join(crate::server::etcd::FOLDER).exists(),
-        "{} has the data of another cluster: start without --join, or empty it to join a new one; keep the folders node/, images/ \
-         and backups/: node/ has the files of local volumes",
+        "{} already has the data of a cluster. Run the join command on the new machine, or start this server without --join. To \
+         join with this machine anyway, stop its server and move the data away; keep the folders node/, images/ and backups/: node/ \
+         has the files of local volumes",
         data_dir.display()
     );
     files::claim_data_dir(&data_dir)?;
@@ -139,6 +140,12 @@ async fn request(settings: &Settings, address: &str, token: &Token) -> Result<(S
 fn own_settings(settings: &Settings, local: IpAddr) -> Result<Settings> {
     let bind = settings.bind_address.unwrap_or(local);
     let advertise = settings.advertise_address.unwrap_or(if bind.is_unspecified() { local } else { bind });
+    // Otherwise the cluster would add a member that cannot start, and the address would be saved for all later starts.
+    for address in settings.listen_peer_urls.is_none().then_some(advertise).into_iter().chain([bind]) {
+        let failed =
+            || format!("{address} is not an address of this machine: check --advertise-address and --bind-address");
+        std::net::UdpSocket::bind((address, 0)).with_context(failed)?;
+    }
     let port = settings.peer_port();
     Ok(Settings {
         name: Some(match &settings.name {

@@ -366,13 +366,30 @@ async fn no_token_is_created_without_a_quorum() {
     member.shut_down().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_join_with_a_foreign_address_changes_nothing_and_can_be_repeated() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let (data_dir, token) = (folder.path().join("b"), token.to_string());
+    for addresses in
+        ["advertise-address = '198.51.100.77'", "advertise-address = '127.0.0.1'\nbind-address = '198.51.100.77'"]
+    {
+        let error = join_with(&data_dir, &url, &token, &format!("name = 'b'\n{addresses}")).await.unwrap_err();
+        assert!(format!("{error:#}").contains("198.51.100.77 is not an address of this machine"), "{error:#}");
+    }
+    assert_eq!(member.overview().members().await.len(), 1);
+    join(&data_dir, &url, &token, "b").await.unwrap();
+    member.shut_down().await;
+}
+
 #[tokio::test]
 async fn a_server_with_its_state_in_etcd_does_not_join() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join(crate::server::etcd::FOLDER)).unwrap();
     let token = Token { secret: [1; 16], ca_hash: [1; 32] }.to_string();
     let error = join(folder.path(), "https://127.0.0.1:1", &token, "b").await.unwrap_err();
-    assert!(error.to_string().contains("has the data of another cluster"), "{error:#}");
+    assert!(error.to_string().contains("already has the data of a cluster"), "{error:#}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
