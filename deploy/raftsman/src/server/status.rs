@@ -85,6 +85,7 @@ impl Reporter {
             name: member.name,
             id: format!("{:x}", member.id),
             is_leader: member.is_leader,
+            is_learner: member.is_learner,
             lag_entries: member.lag_entries,
         });
         let report = Report {

@@ -33,6 +33,9 @@ pub(crate) struct Member {
     /// Id in the store, in hexadecimal.
     pub(crate) id: String,
     pub(crate) is_leader: bool,
+    /// True if it has no vote yet. Absent in the report of an earlier version.
+    #[serde(default)]
+    pub(crate) is_learner: bool,
     /// Entries of the log that the member lacks; `None` if it did not respond.
     pub(crate) lag_entries: Option<u64>,
 }
@@ -75,7 +78,11 @@ impl Report {
         let width = self.members.iter().map(|member| member.name.len()).max().unwrap_or(0).max("MEMBER".len());
         writeln!(out, "\n{:width$}  ROLE      LAG", "MEMBER")?;
         for member in &self.members {
-            let role = if member.is_leader { "leader" } else { "follower" };
+            let role = match member {
+                Member { is_leader: true, .. } => "leader",
+                Member { is_learner: true, .. } => "learner",
+                _ => "follower",
+            };
             let lag = match member.lag_entries {
                 Some(entries) => format!("{entries} entries"),
                 None => "no response".to_owned(),
@@ -91,7 +98,7 @@ mod tests {
     use super::*;
 
     fn member(name: &str, is_leader: bool, lag_entries: Option<u64>) -> Member {
-        Member { name: name.to_owned(), id: "1".to_owned(), is_leader, lag_entries }
+        Member { name: name.to_owned(), id: "1".to_owned(), is_leader, is_learner: false, lag_entries }
     }
 
     #[test]
@@ -117,6 +124,13 @@ berlin-2  leader    0 entries
 c         follower  no response
 ";
         assert_eq!(report.to_string(), text);
+    }
+
+    #[test]
+    fn a_learner_is_not_shown_as_a_follower() {
+        let members = vec![Member { is_learner: true, ..member("a", false, Some(0)) }];
+        let text = Report { members, ..Report::default() }.to_string();
+        assert!(text.contains("a       learner   0 entries"), "{text}");
     }
 
     #[test]
