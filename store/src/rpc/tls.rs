@@ -43,6 +43,8 @@ type ReadPart = fn(&mut Material, &Tls) -> Result<(), StartError>;
 pub(crate) struct ServerTls {
     files: Tls,
     loaded: Mutex<Loaded>,
+    /// Held while the files are read, so that unauthenticated connections use at most one thread for blocking work.
+    read_turn: Arc<tokio::sync::Mutex<()>>,
     /// The verifier of `loaded`, for open connections.
     verifier: watch::Sender<Arc<dyn ClientCertVerifier>>,
 }
@@ -71,13 +73,19 @@ impl ServerTls {
         let material = Material::read(files)?;
         let config = material.server_config(files)?;
         let verifier = watch::Sender::new(material.verifier(files)?);
-        Ok(Arc::new(Self { files: files.clone(), loaded: Mutex::new(Loaded { material, config }), verifier }))
+        let loaded = Mutex::new(Loaded { material, config });
+        Ok(Arc::new(Self { files: files.clone(), loaded, read_turn: Arc::default(), verifier }))
     }
 
     /// Performs the handshake with the current content of the files.
     pub(crate) async fn accept(self: Arc<Self>, connection: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        // Otherwise the reads of closed connections would still run, and a flood of them would delay the handshakes of members.
-        let read = AbortOnDropHandle::new(tokio::task::spawn_blocking(move || self.current()));
+        let turn = Arc::clone(&self.read_turn).lock_owned().await;
+        let read = move || {
+            let _turn = turn;
+            self.current()
+        };
+        // Cancels the read if the connection closes before the read begins.
+        let read = AbortOnDropHandle::new(tokio::task::spawn_blocking(read));
         TlsAcceptor::from(read.await.map_err(io::Error::other)?).accept(connection).await
     }
 
@@ -276,6 +284,26 @@ mod tests {
         assert!(ServerTls::new(&tls).is_ok());
         fs::set_permissions(&tls.key_file, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(ServerTls::new(&tls).is_err_and(|error| error.to_string().contains("chmod 600")));
+    }
+
+    #[test]
+    fn connections_that_wait_for_the_files_take_one_thread() {
+        let directory = tempfile::tempdir().unwrap();
+        let tls = ServerTls::new(&write_files(directory.path())).unwrap();
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(2).build().unwrap();
+        let _slow_disk = tls.loaded.lock();
+        runtime.block_on(async {
+            let (listener, mut waiting) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Vec::new());
+            for _ in 0..3 {
+                let connection = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+                let mut accept = Box::pin(Arc::clone(&tls).accept(connection));
+                assert!(futures::poll!(&mut accept).is_pending());
+                waiting.push(accept);
+            }
+            let other_work = tokio::task::spawn_blocking(|| ());
+            tokio::time::timeout(std::time::Duration::from_secs(30), other_work).await.unwrap().unwrap();
+        });
     }
 
     #[test]

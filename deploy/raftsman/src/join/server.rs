@@ -53,6 +53,8 @@ pub(crate) struct Admission {
     supervisor: Supervisor,
     /// Held while a server is admitted, one at a time.
     invitations: Mutex<Invitations>,
+    /// Held while the certificates are read, so that strangers take at most one thread.
+    read_turn: Arc<Mutex<()>>,
 }
 
 /// The part of the server's configuration that new servers need.
@@ -107,7 +109,7 @@ impl Admission {
             service_node_port_range: format!("{}-{}", config.node_ports.start(), config.node_ports.end()),
         };
         let (pki, supervisor) = (pki.clone(), supervisor.clone());
-        Arc::new(Self { settings, pki, members, supervisor, invitations: Mutex::default() })
+        Arc::new(Self { settings, pki, members, supervisor, invitations: Mutex::default(), read_turn: Arc::default() })
     }
 
     /// Creates a token, and opens the port if it is closed. Returns the URL for `--join` and the token.
@@ -222,7 +224,12 @@ impl Admission {
 
     async fn serve(self: Arc<Self>, connection: TcpStream) -> Result<()> {
         // Read again for each connection, because certificates can be replaced while the port is open.
-        let tls = self.tls()?;
+        let (turn, admission) = (Arc::clone(&self.read_turn).lock_owned().await, Arc::clone(&self));
+        let read = move || {
+            let _turn = turn;
+            admission.tls()
+        };
+        let tls = tokio::task::spawn_blocking(read).await??;
         let connection = tokio::time::timeout(HEADER_TIMEOUT, tls.accept(Yielding::new(connection))).await??;
         let service = hyper::service::service_fn(move |request| {
             let admission = Arc::clone(&self);
