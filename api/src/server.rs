@@ -368,7 +368,7 @@ impl Handle {
     }
 
     /// Encrypts all objects in the store with the current keys. Returns the result of each resource that the configuration of
-    /// the encryption names.
+    /// the encryption names, and of each other resource with unreadable objects.
     ///
     /// # Errors
     /// The store does not respond; the rest of the objects keep their old keys.
@@ -379,8 +379,9 @@ impl Handle {
         stores.push(self.app.registry.node_ports().store().clone());
         stores.extend(self.app.registry.definitions().stores().await);
         for store in stores {
-            if store.is_encrypted() {
-                done.push((store.resource().qualified_name(), store.reencrypt().await?));
+            let result = store.reencrypt().await?;
+            if store.is_encrypted() || result.unreadable > 0 {
+                done.push((store.resource().qualified_name(), result));
             }
         }
         Ok(done)

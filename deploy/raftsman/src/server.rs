@@ -223,7 +223,9 @@ fn save_first_settings(config: &Config) -> Result<()> {
 
 fn save_settings(config: &Config, has_encryption_keys: bool) -> Result<()> {
     let note = if has_encryption_keys { backup::attached::ENCRYPTION_NOTE } else { "" };
-    let text = format!("{note}{}", config.settings_toml);
+    let named = config.encryption.file.as_ref().filter(|_| has_encryption_keys);
+    let named = named.map(|file| format!("{}{file:?}\n", encryption::NAMED_FILE_NOTE)).unwrap_or_default();
+    let text = format!("{note}{named}{}", config.settings_toml);
     files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), text.as_bytes())
 }
 

@@ -30,8 +30,8 @@ pub struct Reencrypted {
 }
 
 impl ResourceStore {
-    /// Writes all objects that are not encrypted with the current key again, without changing them. Does nothing if the
-    /// resource is not part of the configuration.
+    /// Writes all objects that are not encrypted with the current key again, without changing them. A resource that is not
+    /// part of the configuration is read too, because its rule may have been removed by mistake.
     ///
     /// # Errors
     /// The store does not respond. Objects that are written until then keep their new key.
@@ -39,7 +39,7 @@ impl ResourceStore {
         let mut done = Reencrypted::default();
         let transformer = self.hub.encryption.of(&self.resource);
         let mut rest = KeyRange::prefix(self.resource.prefix());
-        while transformer.is_configured() {
+        loop {
             // Each page is read at the current revision: objects that are created meanwhile have the current key.
             let page = self.hub.store.range(range_request(rest.clone(), PAGE_OBJECTS, 0)).await?;
             for kv in &page.kvs {
@@ -51,10 +51,9 @@ impl ResourceStore {
             }
             match page.kvs.last() {
                 Some(last) if page.more => rest = after(&rest, &last.key),
-                _ => break,
+                _ => return Ok(done),
             }
         }
-        Ok(done)
     }
 
     async fn reencrypt_one(

@@ -110,7 +110,8 @@ async fn existing_objects_are_encrypted_again_on_request() {
     assert_eq!(raw(&server, "leased").await.lease, lease, "the object still expires");
     let again = server.pods.reencrypt().await.unwrap();
     assert_eq!((again.current, again.rewritten), (251, 0));
-    assert_eq!(plain.pods.reencrypt().await.unwrap(), Default::default(), "nothing to do without a configuration");
+    let without_rule = plain.pods.reencrypt().await.unwrap();
+    assert_eq!((without_rule.current, without_rule.rewritten, without_rule.unreadable), (0, 0, 251));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The keys that encrypt objects in the store: created on request, and read again when their file changes.
 
+use crate::backup::SETTINGS_FILE;
 use crate::config::Config;
 use crate::files;
 use crate::pki::Pki;
@@ -13,9 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use store_client::Store;
-use store_types::KeyRange;
 use store_types::etcdserverpb::RangeRequest;
+use store_types::{KeyRange, KeyValue};
 
+/// Beginning of the comment in `settings.toml` that records the flag. The setting itself may be removed by the operator, because that
+/// file can be the configuration file.
+pub(super) const NAMED_FILE_NOTE: &str = "# The last start had --encryption-provider-config ";
 const RELOADER: TaskKind = TaskKind { name: "encryption keys", on_error: OnError::Log };
 /// Interval at which the file is read, as in kube-apiserver.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,6 +36,8 @@ pub(crate) struct Keys {
     encryption: Arc<Encryption>,
     /// `None` if nothing is encrypted.
     file: Option<PathBuf>,
+    /// The file that the next start uses without a flag, if it exists then.
+    own_file: PathBuf,
     is_reloaded: bool,
     /// Content of the file when it was read last.
     content: Mutex<Option<String>>,
@@ -59,9 +65,13 @@ impl Keys {
             // Administrators change the server's own file only to replace keys.
             is_reloaded: settings.is_reloaded || settings.file.is_none(),
             file,
+            own_file: pki.encryption_file(),
             content: Mutex::default(),
         };
         keys.read()?;
+        if settings.file.is_none() && keys.has_file() {
+            check_dropped_flag(&config.data_dir, &keys.own_file, store).await?;
+        }
         Ok(keys)
     }
 
@@ -88,6 +98,8 @@ impl Keys {
 
     /// As [`Self::refresh`], but also fails if the file has a change that only a restart would load.
     pub(crate) fn require_current(&self) -> Result<()> {
+        let is_new = self.file.is_none() && self.own_file.exists();
+        ensure!(!is_new, "{} is new, and is not in use yet: restart all servers first", self.own_file.display());
         let Some(file) = self.file.as_ref().filter(|_| !self.is_reloaded) else { return self.refresh().map(drop) };
         let found = files::read_private(file)?;
         let is_loaded = self.content.lock().unwrap_or_else(PoisonError::into_inner).as_ref() == Some(&found);
@@ -164,7 +176,7 @@ async fn own_file(
         return Ok(Some(own));
     }
     ensure!(
-        !has_encrypted_secrets(store).await?,
+        !has_secret(store, is_encrypted).await?,
         "the store has encrypted Secrets, but there is no file with their keys: copy {} from another server or a backup, or name \
          the file with --encryption-provider-config",
         own.display()
@@ -179,8 +191,27 @@ async fn own_file(
     Ok(Some(own))
 }
 
-/// Reads Secrets until one is encrypted. Waits until the store responds, as the API server does.
-async fn has_encrypted_secrets(store: &dyn Store) -> Result<bool> {
+/// Fails if the last start had `--encryption-provider-config`, and the server's own file cannot decrypt all Secrets. That file can be
+/// left from a restore. The server would encrypt with a retired key, and its backups would lack the current one.
+async fn check_dropped_flag(data_dir: &Path, own: &Path, store: &dyn Store) -> Result<()> {
+    let last = files::read(&data_dir.join(SETTINGS_FILE)).unwrap_or_default();
+    let Some(named) = last.lines().find_map(|line| line.strip_prefix(NAMED_FILE_NOTE)) else { return Ok(()) };
+    let keys = EncryptionConfig::parse(files::read_private(own)?.as_bytes())?;
+    let is_unreadable = |kv: &KeyValue| is_encrypted(kv) && keys.open("", "secrets", &kv.key, &kv.value).is_err();
+    ensure!(
+        !has_secret(store, is_unreadable).await?,
+        "{} lacks the keys of some Secrets: start with --encryption-provider-config {named} again, or copy that file there",
+        own.display()
+    );
+    Ok(())
+}
+
+fn is_encrypted(kv: &KeyValue) -> bool {
+    kv.value.starts_with(ENCRYPTED)
+}
+
+/// Reads Secrets until one matches. Waits until the store responds, as the API server does.
+async fn has_secret(store: &dyn Store, matches: impl Fn(&KeyValue) -> bool) -> Result<bool> {
     let (mut key, range_end) = KeyRange::prefix(SECRETS.into()).into_pair();
     loop {
         let request =
@@ -194,7 +225,7 @@ async fn has_encrypted_secrets(store: &dyn Store) -> Result<bool> {
             }
             Err(error) => return Err(error).context("cannot read the Secrets in the store"),
         };
-        if page.kvs.iter().any(|kv| kv.value.starts_with(ENCRYPTED)) {
+        if page.kvs.iter().any(&matches) {
             return Ok(true);
         }
         match page.kvs.last() {
@@ -267,6 +298,52 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_start_without_the_flag_does_not_fall_back_to_outdated_keys() {
+        let (folder, store, current) = (tempfile::tempdir().unwrap(), MemoryStore::new(), generate());
+        let own = Pki::create(&folder.path().join("pki")).unwrap().encryption_file();
+        let key = "/registry/secrets/default/a";
+        let value =
+            EncryptionConfig::parse(current.as_bytes()).unwrap().seal("", "secrets", key.as_bytes(), &"x".into());
+        store.put(PutRequest { key: key.into(), value, ..Default::default() }).await.unwrap();
+        let mut last = config(folder.path());
+        last.encryption.file = Some("/keys.yaml".into());
+        crate::server::save_settings(&last, true).unwrap();
+        files::write_private(&own, generate().as_bytes()).unwrap();
+        let error = open_with(&store, folder.path(), "", 1).await.err().unwrap().to_string();
+        assert!(error.contains("start with --encryption-provider-config \"/keys.yaml\" again"), "{error}");
+        files::write_private(&own, current.as_bytes()).unwrap();
+        open_with(&store, folder.path(), "", 1).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_file_that_was_created_after_the_start_is_not_current() {
+        let folder = tempfile::tempdir().unwrap();
+        let keys = open(folder.path(), "", 1).await.unwrap();
+        keys.require_current().unwrap();
+        files::write_private(&keys.own_file, generate().as_bytes()).unwrap();
+        assert!(keys.require_current().unwrap_err().to_string().contains("restart all servers"));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn objects_whose_rule_was_removed_are_reported_as_unreadable() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut config, stages) = (config(folder.path()), Stages::default());
+        config.encryption.is_wanted = true;
+        let ControlPlane { pki, member, api, .. } = start_control_plane(&config, &stages).await.unwrap();
+        let admin = UserInfo::new("admin", [api::auth::user::MASTERS]);
+        let secrets: Api<Secret> = Api::namespaced(clients::client(&api, admin, "test"), "default");
+        let secret = serde_json::from_str(r#"{"metadata": {"name": "a"}}"#).unwrap();
+        secrets.create(&PostParams::default(), &secret).await.unwrap();
+        let misspelled = files::read(&pki.encryption_file()).unwrap().replace("[secrets]", "[secret]");
+        files::write_private(&pki.encryption_file(), misspelled.as_bytes()).unwrap();
+        let data_dir = config.data_dir.clone();
+        let done = tokio::task::spawn_blocking(move || crate::reencrypt::request(&data_dir)).await.unwrap().unwrap();
+        stages.shut_down(&api, &member).await.unwrap();
+        let lines: Vec<String> = done.iter().map(ToString::to_string).collect();
+        assert_eq!(lines, ["secrets: 0 encrypted again, 0 unchanged, 1 unreadable"]);
+    }
+
+    #[tokio::test]
     async fn keys_that_are_in_use_survive_a_power_loss() {
         if std::env::var_os("RAFTSMAN_E2E_NO_DISKS").is_some() {
             return;
@@ -323,7 +400,7 @@ mod tests {
         files::write_private(&pki.encryption_file(), new.as_bytes()).unwrap();
         assert_eq!(counts().await, ["secrets: 0 encrypted again, 1 unchanged, 0 unreadable"]);
         assert!(secrets.get("a").await.is_ok());
-        assert!(has_encrypted_secrets(&*member.client()).await.unwrap());
+        assert!(has_secret(&*member.client(), is_encrypted).await.unwrap());
         stages.shut_down(&api, &member).await.unwrap();
     }
 
