@@ -13,7 +13,7 @@ use crate::version::Output;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use std::path::{Path, PathBuf};
-use store::backup::{Archive, AttachedFile, DamageError, Manifest, OpenError};
+use store::backup::{Archive, DamageError, Manifest, OpenError};
 pub(crate) use target::Target;
 
 /// The settings of a server's last start, in its data directory; part of a backup.
@@ -66,8 +66,8 @@ impl Save {
         let archive = save(&data_dir, &self.file)?;
         println!("saved revision {} to {} ({} bytes)", archive.revision(), self.file.display(), archive.bytes());
         warn_if_incomplete(&archive);
+        warn_if_keys_are_lacking(&archive);
         let files = archive.files()?;
-        warn_if_keys_are_lacking(&files);
         if attached::is_of_server(&files) && !data_dir.join(SETTINGS_FILE).exists() {
             eprintln!("warning: {} has no {SETTINGS_FILE}: the backup lacks the server's settings", data_dir.display());
         }
@@ -107,8 +107,8 @@ fn check_is_of_server(archive: &Archive) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn warn_if_keys_are_lacking(files: &[AttachedFile]) {
-    if let Err(error) = attached::check(files) {
+pub(crate) fn warn_if_keys_are_lacking(archive: &Archive) {
+    if let Err(error) = check_keys(archive).and_then(|()| attached::check_secrets(archive)) {
         eprintln!("warning: {error}");
     }
 }
@@ -158,7 +158,7 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
 /// Fails if the new backup has a defect, and the one in `file` either lacks it or cannot be read. A damaged file may be replaced.
 pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
-    for check in [check_no_alarm, check_complete, check_is_of_server, check_keys] {
+    for check in [check_no_alarm, check_complete, check_is_of_server, check_keys, attached::check_secrets] {
         let Err(error) = check(new) else { continue };
         match Archive::open(file) {
             Ok(old) if check(&old).is_ok() => return Err(error),
@@ -187,9 +187,8 @@ impl Verify {
     fn run(self) -> Result<()> {
         let archive = Archive::open(&self.file).with_context(|| self.file.display().to_string())?;
         let keys = archive.count_keys().context("the state in the backup cannot be restored")?;
-        let files = archive.files()?;
-        let has_keys = attached::check(&files);
-        let files: Vec<String> = files.into_iter().map(|file| file.name).collect();
+        let has_keys = check_keys(&archive).and_then(|()| attached::check_secrets(&archive));
+        let files: Vec<String> = archive.files()?.into_iter().map(|file| file.name).collect();
         let hash = hex::encode(archive.hash());
         let manifest = archive.manifest();
         let created = manifest.map(|manifest| i64::try_from(manifest.created_unix_seconds).unwrap_or(i64::MAX));

@@ -92,7 +92,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         write_id(&staging.path().join(ID_FILE), rand::random())?;
     }
     staging.commit().context("the restored data cannot be moved to its place")?;
-    warn_if_keys_are_lacking(&files);
+    warn_if_keys_are_lacking(&archive);
     if arguments.bump_revision.is_some()
         && Origin::new(&archive, None).is_ok_and(|default| origin.raise() < default.raise())
     {

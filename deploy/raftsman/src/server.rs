@@ -36,7 +36,7 @@ use authorities::Authorities;
 use certificates::{Certificates, Running, kubelet_client};
 use clap::Args;
 use daemon::{logs, signals};
-pub(crate) use encryption::Keys;
+pub(crate) use encryption::{Keys, is_unreadable_secret};
 pub(crate) use lost_store::has_store;
 use lost_store::{check_lost_store, store_error};
 use stages::Stages;

@@ -166,23 +166,34 @@ impl Archive {
     /// # Errors
     /// The file cannot be read.
     pub fn contents(&self) -> io::Result<Contents> {
-        let (mut pairs, mut leases) = (BTreeMap::new(), BTreeMap::new());
-        self.reader.each(&self.changes, |key, value| {
-            let (revision, is_deleted) = parse_revision(key)?;
-            let pair = KeyValue::decode(value)
-                .map_err(|error| invalid(format!("value of revision {}: {error}", revision.main)))?;
-            if is_deleted {
-                pairs.remove(&pair.key);
-            } else if !pair.key.is_empty() {
-                pairs.insert(pair.key.clone(), KeyValue { mod_revision: revision.main, ..pair });
-            }
-            Ok(())
-        })?;
+        let mut leases = BTreeMap::new();
         self.leases(|lease| {
             leases.insert(lease.id, lease.ttl_seconds);
             Ok(())
         })?;
-        Ok(Contents { revision: self.revision(), pairs: pairs.into_values().collect(), leases })
+        Ok(Contents { revision: self.revision(), pairs: self.filter_map_pairs(Some)?, leases })
+    }
+
+    /// Applies `select` to the pairs at the backup's revision, and returns the results in the order of the keys. `select` also runs for
+    /// overwritten and deleted versions; those results are dropped.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn filter_map_pairs<T>(&self, select: impl Fn(KeyValue) -> Option<T>) -> io::Result<Vec<T>> {
+        let mut selected = BTreeMap::new();
+        self.reader.each(&self.changes, |key, value| {
+            let (revision, is_deleted) = parse_revision(key)?;
+            let pair = KeyValue::decode(value)
+                .map_err(|error| invalid(format!("value of revision {}: {error}", revision.main)))?;
+            selected.remove(&pair.key[..]);
+            if !is_deleted && !pair.key.is_empty() {
+                // A copy, because the key can share a buffer with the value.
+                let key = pair.key.to_vec();
+                selected.extend(select(KeyValue { mod_revision: revision.main, ..pair }).map(|result| (key, result)));
+            }
+            Ok(())
+        })?;
+        Ok(selected.into_values().collect())
     }
 
     /// Calls `each` with all changes as the backend stores them, in order, with their revisions raised by `raise`.

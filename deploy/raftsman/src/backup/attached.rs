@@ -2,11 +2,12 @@
 
 use super::{SETTINGS_FILE, named};
 use crate::pki::ENCRYPTION_FILE;
+use crate::server::is_unreadable_secret;
 use anyhow::{Context, Result, bail};
 use api_storage::EncryptionConfig;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use store::backup::AttachedFile;
+use store::backup::{Archive, AttachedFile};
 
 /// First line of `settings.toml` if the server has loaded encryption keys, for which it needs no flag. It is a comment, because the file
 /// is also a configuration file, in which earlier releases reject unknown keys.
@@ -94,6 +95,27 @@ pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
             "these files are missing, truncated or invalid in the backup: {}; copy them to the data directory from another server or \
              an older backup",
             lacking.join(" ")
+        );
+    }
+    Ok(())
+}
+
+/// Fails if this is the backup of a server, and its keys cannot decrypt all its Secrets.
+///
+/// Other objects are not checked. Those that a CRD has left behind keep their old key for good, so no backup would succeed again.
+pub(super) fn check_secrets(archive: &Archive) -> Result<()> {
+    let files = archive.files()?;
+    if !is_of_server(&files) {
+        return Ok(());
+    }
+    let file = files.iter().find(|file| file.name == format!("{PKI}/{ENCRYPTION_FILE}"));
+    let keys = file.map(|file| EncryptionConfig::parse(&file.content)).transpose()?.unwrap_or_default();
+    let unreadable =
+        archive.filter_map_pairs(|kv| is_unreadable_secret(&keys, &kv).then(|| kv.key.escape_ascii().to_string()))?;
+    if let Some(first) = unreadable.first() {
+        bail!(
+            "the keys in the backup cannot decrypt {} of its Secrets, such as {first}; copy the missing keys from an older backup",
+            unreadable.len()
         );
     }
     Ok(())

@@ -163,7 +163,7 @@ impl Files {
         }
         let path = self.dir.join(self.name(time));
         let attached = source.collect().await?;
-        let has_keys = attached::check(&attached);
+        let mut has_keys = attached::check(&attached);
         let (dir, file) = (self.dir.clone(), path.clone());
         let open = move |bytes| {
             check_space(&dir, bytes).map_err(std::io::Error::other)?;
@@ -171,6 +171,10 @@ impl Files {
             Ok(target.paced(BYTES_PER_SECOND_MAX))
         };
         let (target, saved) = backups.save(attached, open).await?;
+        if has_keys.is_ok() {
+            let part = target.part().to_owned();
+            has_keys = tokio::task::spawn_blocking(move || attached::check_secrets(&Archive::open(&part)?)).await?;
+        }
         let cluster_id = saved.manifest.cluster_id.clone();
         // After a failure here, no failed backup may be replaced or removed. A good backup is still kept.
         let set_aside = self.blocking(move |files| files.set_aside_other_clusters(&cluster_id)).await?;
@@ -306,9 +310,12 @@ impl Metrics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api_storage::EncryptionConfig;
     use http_body_util::{BodyExt, Full};
     use hyper_util::client::legacy;
     use hyper_util::rt::TokioExecutor;
+    use serde_json::json;
+    use store_types::etcdserverpb::PutRequest;
 
     fn files_in(dir: &Path, server: &str) -> Files {
         Files { dir: dir.to_owned(), server: server.to_owned(), suffix: EXTENSION.to_owned() }
@@ -422,6 +429,43 @@ mod tests {
         let error = files.add(&settings, &Source::new(folder.path()), &member.backups()).await.unwrap_err();
         assert!(error.to_string().contains("a-corrupt.backup"), "{error:#}");
         assert_eq!(fs::read(files.failed(UNCONFIRMED)).unwrap(), b"older");
+        member.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_that_cannot_decrypt_its_secrets_replaces_no_older_one() {
+        let (folder, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::new());
+        let settings = BackupConfig { dir: folder.path().join("backups"), interval: RETRY_INTERVAL, count: 1 };
+        let (files, source) = (files_in(&settings.dir, "a"), Source::new(folder.path()));
+        let [old, new] = ["AAAAAAAAAAAAAAAAAAAAAA==", "BBBBBBBBBBBBBBBBBBBBBA=="].map(|secret| {
+            let rule =
+                json!({"resources": ["*.*"], "providers": [{"aesgcm": {"keys": [{"name": "k", "secret": secret}]}}]});
+            json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": [rule]})
+                .to_string()
+        });
+        let key_file = crate::pki::Pki::create(&folder.path().join("pki")).unwrap().encryption_file();
+        fs::write(&key_file, &new).unwrap();
+        let member = store::start(store::Config::single(folder.path().join("store")), &supervisor).await.unwrap();
+        let put = async |key: &'static str, keys: &str| {
+            let value =
+                EncryptionConfig::parse(keys.as_bytes()).unwrap().seal("", "secrets", key.as_bytes(), &"x".into());
+            member.client().put(PutRequest { key: key.into(), value, ..Default::default() }).await.unwrap();
+        };
+        // An old revision and an object without a CRD may have a removed key.
+        put("/registry/example.com/hats/a/b", &old).await;
+        put("/registry/secrets/a/b", &old).await;
+        put("/registry/secrets/a/b", &new).await;
+        files.add(&settings, &source, &member.backups()).await.unwrap();
+        let good = files.list().unwrap();
+        for keys in [Some(&old), None] {
+            keys.map_or_else(|| fs::remove_file(&key_file), |keys| fs::write(&key_file, keys)).unwrap();
+            let error = files.add(&settings, &source, &member.backups()).await.unwrap_err();
+            assert!(
+                error.to_string().contains("cannot decrypt 1 of its Secrets, such as /registry/secrets/a/b"),
+                "{error:#}"
+            );
+            assert_eq!((&files.list().unwrap(), files.failed(MISSING_KEYS).exists()), (&good, true));
+        }
         member.shut_down().await;
     }
 

@@ -197,13 +197,17 @@ async fn check_dropped_flag(data_dir: &Path, own: &Path, store: &dyn Store) -> R
     let last = files::read(&data_dir.join(SETTINGS_FILE)).unwrap_or_default();
     let Some(named) = last.lines().find_map(|line| line.strip_prefix(NAMED_FILE_NOTE)) else { return Ok(()) };
     let keys = EncryptionConfig::parse(files::read_private(own)?.as_bytes())?;
-    let is_unreadable = |kv: &KeyValue| is_encrypted(kv) && keys.open("", "secrets", &kv.key, &kv.value).is_err();
     ensure!(
-        !has_secret(store, is_unreadable).await?,
+        !has_secret(store, |kv| is_unreadable_secret(&keys, kv)).await?,
         "{} lacks the keys of some Secrets: start with --encryption-provider-config {named} again, or copy that file there",
         own.display()
     );
     Ok(())
+}
+
+/// True for a Secret that is encrypted, and that these keys cannot decrypt.
+pub(crate) fn is_unreadable_secret(keys: &EncryptionConfig, kv: &KeyValue) -> bool {
+    kv.key.starts_with(SECRETS) && is_encrypted(kv) && keys.open("", "secrets", &kv.key, &kv.value).is_err()
 }
 
 fn is_encrypted(kv: &KeyValue) -> bool {
