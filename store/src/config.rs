@@ -30,6 +30,8 @@ pub struct Config {
     pub allowed_hosts: Vec<String>,
     /// URLs that serve the other members; required if there are any.
     pub listen_peer_urls: Vec<String>,
+    /// URLs at which the others are expected to reach this member. It does not start if they know it at other addresses. Empty for no check.
+    pub expected_peer_urls: Vec<String>,
     /// URLs at which the others reach this member; default: those in `initial_cluster`.
     pub initial_advertise_peer_urls: Vec<String>,
     /// URLs that clients see in the list of members; default: `listen_client_urls`.
@@ -177,6 +179,7 @@ impl Config {
             listen_metrics_urls: Vec::new(),
             allowed_hosts: Vec::new(),
             listen_peer_urls: Vec::new(),
+            expected_peer_urls: Vec::new(),
             initial_advertise_peer_urls: Vec::new(),
             advertise_client_urls: Vec::new(),
             initial_cluster: Vec::new(),

@@ -74,6 +74,19 @@ pub enum StartError {
     /// The member cannot join the cluster.
     #[error("cannot join the cluster: {0}")]
     Join(String),
+    /// The member was moved to another address, or is a copy of one.
+    #[error(
+        "the other members know this one at {known}, but its settings have {configured}: give it the old address, or listen on \
+         0.0.0.0 if that address is forwarded here. To use the new address, disable this service, run `raftsman member replace` on \
+         another server, move the data away and join again; keep the folders node/, images/ and backups/: node/ has the files of \
+         local volumes. Never start a copy of a server beside the original"
+    )]
+    Moved {
+        /// The peer URLs in the membership.
+        known: String,
+        /// The peer URLs in the settings.
+        configured: String,
+    },
     /// The member does not belong to the cluster any more.
     #[error(transparent)]
     Removed(#[from] Removed),

@@ -21,6 +21,7 @@ mod leadership;
 mod log_store;
 mod membership;
 mod message_id;
+mod moved;
 mod network;
 mod offline;
 mod peers;

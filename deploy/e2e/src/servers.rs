@@ -101,6 +101,11 @@ impl Servers {
         Self { groups, ..self }
     }
 
+    /// Adds flags to the further starts of a server.
+    pub fn add_flags(&mut self, index: usize, flags: &[&str]) {
+        self.servers[index].flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    }
+
     fn push(&mut self, join: &str, token: Option<String>) -> Result<usize> {
         let index = self.servers.len();
         let ports = format!("--peer-port {} --join-port {} {join}", free_port()?, free_port()?);

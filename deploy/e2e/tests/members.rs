@@ -250,6 +250,24 @@ async fn a_removed_server_stays_stopped_and_its_reset_finds_the_quorum_of_the_ot
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_does_not_start_at_an_address_that_the_others_do_not_know() -> Result<()> {
+    let mut servers = Servers::single()?;
+    servers.start(0)?;
+    servers.until_ready(0).await?;
+    let moved = servers.join(0)?;
+    servers.until_ready(moved).await?;
+    until_server_voters(&servers, 2).await?;
+    create(&Api::namespaced(servers.client(moved).await?, "default"), "after-the-join").await?;
+    servers.kill(moved)?;
+    servers.add_flags(moved, &["--listen-peer-urls", &format!("https://127.0.0.1:{}", e2e::server::free_port()?)]);
+    servers.start(moved)?;
+    servers.until_ended(moved).await?;
+    let end = servers.process_mut(moved).as_mut().context("no process")?.check().unwrap_err().to_string();
+    ensure!(end.contains("exit status: 78") && end.contains("the other members know this one at"), "{end}");
+    Ok(())
+}
+
 async fn create(maps: &Api<ConfigMap>, name: &str) -> Result<()> {
     let map = serde_json::from_value(json!({ "metadata": { "name": name } }))?;
     maps.create(&PostParams::default(), &map).await.map(drop).with_context(|| format!("creating {name}"))

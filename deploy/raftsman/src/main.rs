@@ -32,6 +32,7 @@ mod support_bundle;
 mod token;
 mod version;
 
+use ::store::StartError;
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 
@@ -103,8 +104,9 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             daemon::logs::print_before_exit(&format!("error: {}", message(&error)));
-            let is_removed = matches!(error.downcast_ref(), Some(::store::StartError::Removed(_)));
-            if is_removed { ExitCode::from(STAY_STOPPED) } else { ExitCode::FAILURE }
+            let must_join_again =
+                matches!(error.downcast_ref(), Some(StartError::Removed(_) | StartError::Moved { .. }));
+            if must_join_again { ExitCode::from(STAY_STOPPED) } else { ExitCode::FAILURE }
         }
     }
 }

@@ -108,6 +108,8 @@ impl PreparedReplica {
         let raft = Raft::build(identity.member_id, settings, network, log.clone(), machine)
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
+        // Raft has applied the committed entries by now, but does not run yet.
+        crate::raft::moved::check(&state, &log, identity.member_id, &config.expected_peer_urls).await?;
         let leadership = Leadership::new(&raft, Arc::clone(&state), config.election_timeout);
         let (proposals, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (read_queue, reads) = mpsc::channel(WAITING_READS_MAX);
