@@ -43,7 +43,7 @@ pub(crate) struct Settings {
     /// Port on which this server's store serves servers that join later [default: 2380]
     #[arg(long)]
     pub(crate) peer_port: Option<u16>,
-    /// Join the cluster at this URL, which `raftsman member add` printed; ignored after the first start
+    /// Join the cluster at this URL, which `raftsman member add` printed; later starts need neither it nor the token
     #[arg(long, value_name = "URL")]
     pub(crate) join: Option<String>,
     /// The token that `raftsman member add` printed; all users of this machine can read a flag, so prefer the variable

@@ -21,6 +21,10 @@ use tokio_rustls::TlsConnector;
 
 /// Settings that the server got when it joined; flags and the configuration file win over them.
 pub(crate) const JOINED_FILE: &str = "joined.toml";
+/// Beginning of the comment in that file with the hash of the token. Earlier releases would reject another key.
+const TOKEN_NOTE: &str = "# Joined with the token whose SHA-256 is ";
+/// Exists while the keys of the cluster are saved. Without `joined.toml`, a start would begin a new cluster with them.
+const UNFINISHED_FILE: &str = "joining";
 /// Names of files that a cluster sends.
 const FILES: [&str; 5] = ["store-ca.key", "store-ca.crt", "service-account.key", "ca.key", "ca.crt"];
 /// Names of further files that it sends while its authorities are replaced.
@@ -42,9 +46,22 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     let joined = data_dir.join(JOINED_FILE);
     if joined.is_file() {
         files::check_owner(&joined)?;
+        // A configuration file can keep an old token, or get that of the next server.
+        if flags.join.is_some() {
+            check_same_token(&settings, &joined)?;
+        }
         return Ok((settings.or(Settings::read(&joined)?), true));
     }
-    let Some(address) = settings.join.clone() else { return Ok((settings, false)) };
+    let unfinished = data_dir.join(UNFINISHED_FILE);
+    let Some(address) = settings.join.clone() else {
+        ensure!(
+            !unfinished.exists(),
+            "a join was interrupted in {}: repeat the join command, with a new token if needed. To give it up, remove pki/ and \
+             {UNFINISHED_FILE} there, and run `raftsman member remove` on another server",
+            data_dir.display()
+        );
+        return Ok((settings, false));
+    };
     // `initial-cluster` would override the members that the cluster sends.
     ensure!(
         settings.initial_cluster.is_none(),
@@ -73,6 +90,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
             keys.display()
         );
         check_existing_keys(&data_dir.join("pki"), &response)?;
+        files::write_private(&unfinished, b"")?;
         save(&data_dir, &response)?;
         anyhow::Ok(own.or(Settings {
             initial_cluster: Some(response.initial_cluster),
@@ -94,8 +112,28 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     // Operators end an upgrade by removing `--max-cluster-version`, so it must not be saved.
     let kept = Settings { max_cluster_version: None, ..flags }.or(from_join.clone());
     // Last, because its presence ends the join.
-    files::write_private(&joined, kept.to_toml()?.as_bytes())?;
+    files::write_private(&joined, format!("{TOKEN_NOTE}{}\n{}", token_hash(&token), kept.to_toml()?).as_bytes())?;
+    std::fs::remove_file(&unfinished).with_context(|| format!("failed to remove {}", unfinished.display()))?;
     Ok((settings.or(from_join), true))
+}
+
+/// Fails if a server that has joined gets a new join command. It would seem to succeed, but run its old cluster, as after a reset.
+fn check_same_token(settings: &Settings, joined: &Path) -> Result<()> {
+    let token = settings.token.as_deref().and_then(|token| token.parse::<Token>().ok());
+    let Some(token) = token else { return Ok(()) };
+    let text = files::read(joined)?;
+    let used = text.lines().find_map(|line| line.strip_prefix(TOKEN_NOTE));
+    ensure!(
+        used.is_none_or(|used| used == token_hash(&token)),
+        "this server has already joined with another token: start it without --join. To join again, move {} and the other data \
+         away; keep the folders node/, images/ and backups/: node/ has the files of local volumes",
+        joined.display()
+    );
+    Ok(())
+}
+
+fn token_hash(token: &Token) -> String {
+    hex::encode(hash(&token.secret))
 }
 
 /// Returns the settings that depend on this machine's address, and the response of the cluster.

@@ -383,6 +383,42 @@ async fn a_join_with_a_foreign_address_changes_nothing_and_can_be_repeated() {
     member.shut_down().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joined_server_accepts_its_own_join_command_but_no_new_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let data_dir = folder.path().join("b");
+    for _ in 0..2 {
+        join(&data_dir, &url, &token.to_string(), "b").await.unwrap();
+    }
+    member.shut_down().await;
+    let other = Token { secret: [1; 16], ..token }.to_string();
+    let error = join(&data_dir, &url, &other, "b").await.unwrap_err();
+    assert!(error.to_string().contains("already joined with another token"), "{error:#}");
+    let file = settings(&data_dir, &format!("join = {url:?}\ntoken = {other:?}"));
+    assert!(client::join(file, Settings::default()).unwrap().1, "a token in the configuration file is ignored");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_new_cluster_begins_with_the_keys_of_an_interrupted_join() {
+    let folder = tempfile::tempdir().unwrap();
+    let (admission, member, _supervisor) = admission(&folder.path().join("a")).await;
+    let (url, token) = admission.invite(Duration::from_secs(600)).await.unwrap();
+    let (data_dir, token) = (folder.path().join("b"), token.to_string());
+    // The last write of the join fails.
+    let obstacle = data_dir.join(client::JOINED_FILE);
+    std::fs::create_dir_all(&obstacle).unwrap();
+    join(&data_dir, &url, &token, "b").await.unwrap_err();
+    std::fs::remove_dir(&obstacle).unwrap();
+    assert!(data_dir.join("pki/ca.key").exists());
+    let error = client::join(settings(&data_dir, ""), Settings::default()).err().unwrap();
+    assert!(error.to_string().contains("repeat the join command"), "{error:#}");
+    join(&data_dir, &url, &token, "b").await.unwrap();
+    member.shut_down().await;
+    assert!(!data_dir.join("joining").exists());
+}
+
 #[tokio::test]
 async fn a_server_with_its_state_in_etcd_does_not_join() {
     let folder = tempfile::tempdir().unwrap();
