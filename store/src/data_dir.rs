@@ -8,7 +8,7 @@ mod offline;
 mod reset;
 
 pub use offline::finish_reset;
-pub(crate) use offline::{check_log, claim_stopped, member_name, write_restored};
+pub(crate) use offline::{check_log, check_owner, claim_stopped, member_name, write_restored};
 pub(crate) use reset::replace_content;
 
 use parking_lot::Mutex;

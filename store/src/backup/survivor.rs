@@ -6,13 +6,14 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use store_types::etcdserverpb::AlarmType;
+use store_types::version;
 
 use super::restore::{Origin, Restored, restore};
 use super::save::{Source, save};
 use super::{Archive, RestoreError};
 use crate::config::Config;
 use crate::data_dir;
-use crate::error::StartError;
+use crate::error::{StartError, TooOld};
 use crate::raft::recover_offline;
 
 /// The member that was kept.
@@ -44,11 +45,11 @@ impl Survivor {
 /// # Errors
 /// The directory is in use, damaged or without data, or there is no space for a copy.
 pub async fn keep_one_member(data_dir: &Path) -> Result<Survivor, StartError> {
-    reset(data_dir, Vec::new()).await
+    reset(data_dir, Vec::new(), version::NEWEST).await
 }
 
 /// `configured_urls` become the peer URLs of a member whose log has its own removal.
-async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor, StartError> {
+async fn reset(data_dir: &Path, configured_urls: Vec<String>, supported_version: u8) -> Result<Survivor, StartError> {
     let data_dir = std::path::absolute(data_dir).map_err(failed)?;
     let (_lock, identity) = data_dir::claim_stopped(&data_dir)?;
     let recovered = recover_offline(&Config::single(&data_dir), identity.member_id, true).await?;
@@ -56,6 +57,10 @@ async fn reset(data_dir: &Path, configured_urls: Vec<String>) -> Result<Survivor
     if membership.nodes().next().is_none() {
         recovered.close_async().await?;
         return Err(StartError::NoData);
+    }
+    if let Err(error) = TooOld::check(recovered.state.cluster_version(), supported_version) {
+        recovered.close_async().await?;
+        return Err(error.into());
     }
     let node = membership.get_node(&identity.member_id).cloned();
     let had_corrupt_alarm = !recovered.state.mvcc().alarms().list(AlarmType::Corrupt).is_empty();
@@ -107,13 +112,15 @@ pub async fn force_new_cluster(config: &Config) -> Result<Option<Survivor>, Star
         return Ok(None);
     }
     let (lock, identity) = data_dir::claim_stopped(data_dir)?;
+    // The start after the reset would fail this check.
+    data_dir::check_owner(config)?;
     let recovered = recover_offline(&Config::single(data_dir), identity.member_id, false).await?;
     let is_alone = recovered.is_complete && recovered.state.position().membership.nodes().count() == 1;
     recovered.close_async().await?;
     drop(lock);
     let own = config.members().into_iter().find(|(name, _)| *name == config.name);
     let urls = own.map(|(_, urls)| urls).unwrap_or_default();
-    if is_alone { Ok(None) } else { reset(data_dir, urls).await.map(Some) }
+    if is_alone { Ok(None) } else { reset(data_dir, urls, config.supported_version).await.map(Some) }
 }
 
 fn failed(error: io::Error) -> StartError {

@@ -29,6 +29,13 @@ pub(crate) fn member_name(directory: &Path) -> io::Result<Option<String>> {
     Ok(read(directory)?.and_then(|record| record.name))
 }
 
+/// Fails if the directory belongs to another member than the configured one. The directory must be locked.
+pub(crate) fn check_owner(config: &Config) -> Result<(), StartError> {
+    let record =
+        read(&config.data_dir).map_err(|error| StartError::DataDir { path: config.data_dir.clone(), error })?;
+    record.map_or(Ok(()), |record| super::owner(config, &record).map(drop))
+}
+
 /// Fails if `identity.json` names another log, as when the disk of `--wal-dir` is not mounted. The directory must be locked.
 pub(crate) fn check_log(directory: &Path, log_id: u64) -> Result<(), StartError> {
     let record = read(directory).map_err(|error| StartError::DataDir { path: directory.to_owned(), error })?;

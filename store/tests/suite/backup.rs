@@ -352,6 +352,18 @@ async fn a_new_cluster_is_forced_only_if_there_are_other_members() {
     assert_eq!(force_new_cluster(&cluster.config(stopped)).await.unwrap(), None);
 }
 
+#[tokio::test]
+async fn no_new_cluster_is_forced_if_the_start_would_fail() {
+    let (cluster, stopped, _) = stop_leader_with_an_uncommitted_write().await;
+    let identity = || fs::read(cluster.directory(stopped).join("identity.json")).unwrap();
+    let before = identity();
+    let other_name = Config { name: cluster.config((stopped + 1) % 3).name, ..cluster.config(stopped) };
+    for config in [other_name, Config { supported_version: 0, ..cluster.config(stopped) }] {
+        store::backup::force_new_cluster(&config).await.unwrap_err();
+        assert_eq!(identity(), before);
+    }
+}
+
 #[test]
 fn a_reset_changes_nothing_if_the_state_is_a_mount_point() {
     in_namespace("backup::a_reset_changes_nothing_if_the_state_is_a_mount_point", async {
