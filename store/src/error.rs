@@ -125,7 +125,8 @@ pub struct Removed;
 /// This program cannot take part in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster has version {cluster}, but this program supports only versions up to {supported}: run a newer release"
+    "the cluster has version {cluster}, but this program supports only versions up to {supported}: run a newer release, or \
+     remove --max-cluster-version"
 )]
 pub struct TooOld {
     /// The cluster version.

@@ -96,7 +96,12 @@ async fn serve(config: Config, stages: Stages) -> Result<()> {
     if let Some(settings) = &config.etcd {
         return etcd::serve(&config, settings, &stages).await;
     }
-    ensure!(!config.data_dir.join(etcd::FOLDER).exists(), "the state of this server is in etcd: give --etcd-servers");
+    let etcd_folder = config.data_dir.join(etcd::FOLDER);
+    ensure!(
+        !etcd_folder.exists(),
+        "the state of this server is in etcd: give --etcd-servers, or remove {} if it has never used etcd",
+        etcd_folder.display()
+    );
     crate::moved_store::exit_if_moved(&config.data_dir.join("store"))?;
     let ControlPlane { pki, certificates, authorities, member, api, backup_source } = tokio::select! {
         biased;

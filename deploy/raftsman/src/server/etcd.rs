@@ -82,7 +82,11 @@ async fn claim(store: &dyn Store, pki: &Pki, data_dir: &Path) -> Result<bool> {
     let is_new = is_unmarked && store.txn(pb::TxnRequest { compare, success, failure: Vec::new() }).await?.succeeded;
     let stored = store.range(cluster_key()).await?.kvs.pop();
     let stored = stored.context("it has the objects of a kube-apiserver, which are stored in another format")?;
-    ensure!(stored.value == own, "its servers have other keys: copy the folder pki from one of them");
+    ensure!(
+        stored.value == own,
+        "its servers have other keys: check --etcd-servers. If that is the right cluster, move the folder pki away and copy it from one \
+         of them; keep the old folder, because it may have the only keys of another cluster"
+    );
     Ok(is_new)
 }
 
