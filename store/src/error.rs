@@ -118,7 +118,8 @@ pub enum StartError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this member was removed from the cluster and cannot come back; to use this machine again, disable its service, empty the data \
-     directory, join as a new member, and enable the service again; on a server, keep the folders node/, images/ and backups/: node/ has the files of local volumes"
+     directory, join as a new member, and enable the service again; on a server, keep the folders node/, images/ and backups/: \
+     node/ has the files of local volumes"
 )]
 pub struct Removed;
 
