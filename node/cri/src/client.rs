@@ -310,15 +310,16 @@ impl Runtime for Client {
                 self.filter_frames(sandbox).await?;
             }
         }
-        let pinned = self.pin(&config.image).await;
+        let pinned = self.pin(&config.image).await.inspect_err(|error| {
+            tracing::warn!(image = config.image, %error, "failed to pin an image; checking the layers of its container");
+        });
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(converted),
             sandbox_config: Some(convert::sandbox_config(pod)),
         };
         let response = call(request, CALL_TIMEOUT, async |call| self.runtime().create_container(call).await).await?;
-        if let Err(error) = pinned {
-            tracing::warn!(image = config.image, %error, "failed to pin an image; checking the layers of its container");
+        if pinned.is_err() {
             self.check_layers_or_remove(&response.container_id, &config.image).await?;
         }
         Ok(response.container_id)

@@ -173,7 +173,10 @@ impl Files {
         let (target, saved) = backups.save(attached, open).await?;
         if has_keys.is_ok() {
             let part = target.part().to_owned();
-            has_keys = tokio::task::spawn_blocking(move || attached::check_secrets(&Archive::open(&part)?)).await?;
+            // An unreadable file does not count as missing keys, so it does not replace an earlier failed backup.
+            let check = move || Archive::open(&part).map(|archive| attached::check_secrets(&archive));
+            has_keys =
+                tokio::task::spawn_blocking(check).await?.context("the backup that was written cannot be used")?;
         }
         let cluster_id = saved.manifest.cluster_id.clone();
         // After a failure here, no failed backup may be replaced or removed. A good backup is still kept.
