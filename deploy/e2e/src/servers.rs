@@ -236,11 +236,14 @@ impl Servers {
     pub async fn until_ended(&mut self, index: usize) -> Result<String> {
         let process = self.servers[index].process.as_mut().context("the server is down")?;
         let deadline = Instant::now() + END_TIMEOUT;
-        while process.check().is_ok() {
+        loop {
+            // The error has the exit status and the end of the log.
+            if let Err(end) = process.check() {
+                return Ok(end.to_string());
+            }
             ensure!(Instant::now() < deadline, "server {index} did not end within {END_TIMEOUT:?}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(process.log_tail())
     }
 
     /// Waits until `/readyz` of a server succeeds.

@@ -244,8 +244,7 @@ async fn a_removed_server_stays_stopped_and_its_reset_finds_the_quorum_of_the_ot
     let rejected = servers.run(2, &["member", "reset"]).map_err(|error| format!("{error:#}"));
     ensure!(rejected.as_ref().is_err_and(|error| error.contains("still have a quorum")), "{rejected:?}");
     servers.start(2)?;
-    servers.until_ended(2).await?;
-    let end = servers.process_mut(2).as_mut().context("no process")?.check().unwrap_err().to_string();
+    let end = servers.until_ended(2).await?;
     ensure!(end.contains("exit status: 78"), "{end}");
     Ok(())
 }
@@ -262,8 +261,7 @@ async fn a_server_does_not_start_at_an_address_that_the_others_do_not_know() -> 
     servers.kill(moved)?;
     servers.add_flags(moved, &["--listen-peer-urls", &format!("https://127.0.0.1:{}", e2e::server::free_port()?)]);
     servers.start(moved)?;
-    servers.until_ended(moved).await?;
-    let end = servers.process_mut(moved).as_mut().context("no process")?.check().unwrap_err().to_string();
+    let end = servers.until_ended(moved).await?;
     ensure!(end.contains("exit status: 78") && end.contains("the other members know this one at"), "{end}");
     Ok(())
 }

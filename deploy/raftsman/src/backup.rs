@@ -100,6 +100,11 @@ fn check_keys(archive: &Archive) -> Result<()> {
     attached::check(&archive.files()?)
 }
 
+fn check_keys_and_secrets(archive: &Archive) -> Result<()> {
+    check_keys(archive)?;
+    attached::check_secrets(archive)
+}
+
 fn check_is_of_server(archive: &Archive) -> Result<()> {
     if !attached::is_of_server(&archive.files()?) {
         bail!("the new backup has only a store, without the keys and settings of a server");
@@ -108,7 +113,7 @@ fn check_is_of_server(archive: &Archive) -> Result<()> {
 }
 
 pub(crate) fn warn_if_keys_are_lacking(archive: &Archive) {
-    if let Err(error) = check_keys(archive).and_then(|()| attached::check_secrets(archive)) {
+    if let Err(error) = check_keys_and_secrets(archive) {
         eprintln!("warning: {error}");
     }
 }
@@ -187,7 +192,7 @@ impl Verify {
     fn run(self) -> Result<()> {
         let archive = Archive::open(&self.file).with_context(|| self.file.display().to_string())?;
         let keys = archive.count_keys().context("the state in the backup cannot be restored")?;
-        let has_keys = check_keys(&archive).and_then(|()| attached::check_secrets(&archive));
+        let has_keys = check_keys_and_secrets(&archive);
         let files: Vec<String> = archive.files()?.into_iter().map(|file| file.name).collect();
         let hash = hex::encode(archive.hash());
         let manifest = archive.manifest();

@@ -35,7 +35,7 @@ pub(crate) fn exit_if_moved(store_dir: &Path) -> Result<()> {
     std::thread::Builder::new().name("moved-store".into()).spawn(check).map(drop).context("failed to start a thread")
 }
 
-/// True if the path leads to another file or to none. Other errors prove nothing.
+/// True if the path leads to another file or to none. False after any other error.
 fn is_moved(file: &File, path: &Path) -> bool {
     match (file.metadata(), path.metadata()) {
         (Ok(opened), Ok(found)) => (opened.dev(), opened.ino()) != (found.dev(), found.ino()),

@@ -240,7 +240,7 @@ fn store_config(config: &Config, pki: &Pki) -> store::Config {
         initial_cluster: config.initial_cluster.clone(),
         joins_existing_cluster: config.has_joined,
         listen_peer_urls: config.listen_peer_urls.clone(),
-        // Without this setting, the store listens at the URLs that the others know.
+        // Without --listen-peer-urls there is nothing to check: the store then listens at the URLs that the others know.
         expected_peer_urls: if config.listen_peer_urls.is_empty() { Vec::new() } else { config.peer_urls() },
         // Others may join later.
         peer_tls: Some(pki.peer_tls(&config.name)),

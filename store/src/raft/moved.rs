@@ -7,10 +7,11 @@ use std::net::SocketAddr;
 
 use super::log_store::LogStore;
 use super::types::{Membership, Payload};
+use crate::config::ListenUrl;
 use crate::error::StartError;
 use crate::state::State;
 
-/// Fails if other voters know the member `id` only at addresses that `configured` lacks. Host names and 0.0.0.0 prove nothing.
+/// Fails if other voters know the member `id` only at addresses that `configured` lacks. Host names and 0.0.0.0 always pass.
 pub(super) async fn check(state: &State, log: &LogStore, id: u64, configured: &[String]) -> Result<(), StartError> {
     if configured.is_empty() {
         return Ok(());
@@ -44,7 +45,8 @@ fn is_moved(known: &[String], configured: &[String]) -> bool {
 /// `None` unless there are URLs, and each has a specific IP address.
 fn addresses(urls: &[String]) -> Option<Vec<SocketAddr>> {
     let address = |url: &String| {
-        let address: SocketAddr = url.split_once("://")?.1.trim_end_matches('/').parse().ok()?;
+        let url = ListenUrl::parse(url).ok()?;
+        let address = SocketAddr::new(url.host.parse().ok()?, url.port);
         (!address.ip().is_unspecified()).then_some(address)
     };
     urls.iter().map(address).collect::<Option<Vec<_>>>().filter(|addresses| !addresses.is_empty())

@@ -358,8 +358,10 @@ async fn no_new_cluster_is_forced_if_the_start_would_fail() {
     let identity = || fs::read(cluster.directory(stopped).join("identity.json")).unwrap();
     let before = identity();
     let other_name = Config { name: cluster.config((stopped + 1) % 3).name, ..cluster.config(stopped) };
-    for config in [other_name, Config { supported_version: 0, ..cluster.config(stopped) }] {
-        store::backup::force_new_cluster(&config).await.unwrap_err();
+    let too_old = Config { supported_version: 0, ..cluster.config(stopped) };
+    for (config, wanted) in [(other_name, "belongs to member"), (too_old, "supports only versions up to 0")] {
+        let error = store::backup::force_new_cluster(&config).await.unwrap_err();
+        assert!(error.to_string().contains(wanted), "{error}");
         assert_eq!(identity(), before);
     }
 }

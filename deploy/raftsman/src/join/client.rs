@@ -46,7 +46,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     let joined = data_dir.join(JOINED_FILE);
     if joined.is_file() {
         files::check_owner(&joined)?;
-        // A configuration file can keep an old token, or get that of the next server.
+        // Only the flag is checked: a configuration file can have an outdated token, or one that is meant for another server.
         if flags.join.is_some() {
             check_same_token(&settings, &joined)?;
         }

@@ -53,7 +53,7 @@ pub(crate) struct Admission {
     supervisor: Supervisor,
     /// Held while a server is admitted, one at a time.
     invitations: Mutex<Invitations>,
-    /// Held while the certificates are read, so that strangers take at most one thread.
+    /// Held while the certificates are read, so that unauthenticated connections use at most one thread.
     read_turn: Arc<Mutex<()>>,
 }
 

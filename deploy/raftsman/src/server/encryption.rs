@@ -17,8 +17,8 @@ use store_client::Store;
 use store_types::etcdserverpb::RangeRequest;
 use store_types::{KeyRange, KeyValue};
 
-/// Beginning of the comment in `settings.toml` that records the flag. The setting itself may be removed by the operator, because that
-/// file can be the configuration file.
+/// Beginning of a comment in `settings.toml` with the key file of the last start. The setting itself is no reliable record, because an
+/// operator who uses that file with `--config` can delete it.
 pub(super) const NAMED_FILE_NOTE: &str = "# The last start had --encryption-provider-config ";
 const RELOADER: TaskKind = TaskKind { name: "encryption keys", on_error: OnError::Log };
 /// Interval at which the file is read, as in kube-apiserver.

@@ -27,8 +27,11 @@ pub(super) fn link_wal(data_dir: &Path, wal_dir: &Path) -> Result<()> {
     }
     ensure!(!link.is_symlink(), "{} is a link to another directory", link.display());
     if link.exists() {
-        tracing::warn!(path = %link.display(), "--wal-dir has no effect until the log is moved to an empty directory and replaced by a link; after a restore or reset, \
-             the present --wal-dir has the log of the earlier data");
+        tracing::warn!(
+            path = %link.display(),
+            "--wal-dir has no effect until the log is moved to an empty directory and replaced by a link; do not overwrite the \
+             files in --wal-dir: after a restore or reset, they are the log of the earlier data"
+        );
         return Ok(());
     }
     for entry in fs::read_dir(&target)? {
