@@ -25,6 +25,7 @@ mod moved;
 mod network;
 mod offline;
 mod peers;
+mod processes;
 mod proposal;
 mod proposer;
 mod read_index;

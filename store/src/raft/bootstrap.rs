@@ -36,6 +36,7 @@ use super::RESTORED_POSITION;
 use super::known_committed::KnownCommitted;
 use super::log_store::LogStore;
 use super::peers::Peers;
+use super::processes::Processes;
 use super::records::LogIdRecord;
 use super::types::{LogId, Node};
 use crate::data_dir::IdentityFile;
@@ -99,6 +100,7 @@ pub(crate) struct Described {
     pub(crate) supported_version: u8,
     pub(crate) known_committed: KnownCommitted,
     pub(crate) peers: Peers,
+    pub(crate) processes: Arc<Processes>,
 }
 
 /// This member's part in the bootstrap.
@@ -244,20 +246,26 @@ impl Bootstrap {
 
     /// Exchanges greetings with all other members; `None` for those that did not respond.
     pub(super) async fn greet(&self, transport: &dyn Transport) -> Vec<(Target, Option<Greeting>)> {
-        let greeting = &Bytes::from(self.greeting().encode_to_vec());
         let calls = self.own.peers.all().into_iter().map(|other| async move {
-            let reply = transport.call(&other, Method::Greet, greeting.clone(), GREETING_TIMEOUT).await;
-            match reply.map(Greeting::decode) {
-                Ok(Ok(reply)) => {
-                    self.record_report(other.id, &reply);
-                    return (other, Some(reply));
-                }
-                Ok(Err(error)) => tracing::warn!(member = %other, %error, "failed to decode the greeting of a member"),
-                Err(error) => tracing::debug!(member = %other, %error, "failed to greet a member"),
-            }
-            (other, None)
+            let reply = self.greet_one(transport, &other).await;
+            (other, reply)
         });
         join_all(calls).await
+    }
+
+    /// Exchanges greetings with one member; `None` if it did not respond.
+    pub(super) async fn greet_one(&self, transport: &dyn Transport, other: &Target) -> Option<Greeting> {
+        let greeting = self.greeting().encode_to_vec().into();
+        match transport.call(other, Method::Greet, greeting, GREETING_TIMEOUT).await.map(Greeting::decode) {
+            Ok(Ok(reply)) => {
+                self.own.processes.record_response(other.id, reply.process_id);
+                self.record_report(other.id, &reply);
+                return Some(reply);
+            }
+            Ok(Err(error)) => tracing::warn!(member = %other, %error, "failed to decode the greeting of a member"),
+            Err(error) => tracing::debug!(member = %other, %error, "failed to greet a member"),
+        }
+        None
     }
 
     fn greeting(&self) -> Greeting {
@@ -280,6 +288,7 @@ impl Bootstrap {
             membership_index: self.membership_index(),
             removed: false,
             term: self.own.log.vote().map_or(0, |vote| vote.leader_id.term),
+            process_id: self.own.processes.own(),
         }
     }
 

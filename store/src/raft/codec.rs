@@ -3,7 +3,8 @@
 //! Commands and their responses are encoded by [`store_types::encoding`] in the cluster version. The other records and
 //! messages are structs of this module's neighbours, encoded by bincode 1.3.3 (fixed-width little-endian integers, 64-bit
 //! lengths). Only memberships have changed since version 1, see [`super::records`]. A changed one becomes a new struct that is
-//! sent from a new cluster version on, and the old one stays readable. openraft's own serde forms are not a stable format and are used nowhere.
+//! sent from a new cluster version on, and the old one stays readable. A part that earlier releases may ignore can instead follow
+//! the message, see [`super::processes`]. openraft's own serde forms are not a stable format and are used nowhere.
 //!
 //! `fixtures.txt` holds a sample of each in bytes.
 

@@ -13,6 +13,7 @@ use super::known_cluster::KnownCluster;
 use super::membership::MemberChange;
 use super::message_id::MessageId;
 use super::network::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
+use super::processes::Candidate;
 use super::records::{LogIdRecord, VoteRecord, encode_payload, encode_stored_membership};
 use super::replica::{ChangeRequest, Changed};
 use super::snapshot::{Installed, Message};
@@ -119,6 +120,10 @@ fn messages() -> Vec<(&'static str, Bytes)> {
         ("change/start", change(MemberChange::Start { id: 1, name: "a".into(), log_id: 5 })),
         ("change/lead", change(MemberChange::Lead { id: 1 })),
         ("change-answer", encode(&Ok::<_, WireError>(Changed { id: 1, index: 8 }))),
+        (
+            "vote/candidate",
+            encode(&(VoteMessage::from(&vote), Candidate { process_id: 5, peer_urls: vec!["u".into()] })),
+        ),
     ]
 }
 

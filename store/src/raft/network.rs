@@ -21,10 +21,11 @@ use super::codec::{self, DecodeError};
 use super::known_committed::KnownCommitted;
 use super::log_store::LogStore;
 use super::peers::Peers;
+use super::processes::Candidate;
 use super::records::{AppendHead, AppendMessage, EntryRecord, LogIdRecord, VoteRecord};
 use super::snapshot::{self, SendError, Sent, Snapshot, SnapshotData};
 use super::stall::StallCheck;
-use super::types::{Node, SnapshotMeta, TypeConfig, Vote};
+use super::types::{LogId, Node, SnapshotMeta, TypeConfig, Vote};
 use crate::inputs::Inputs;
 use crate::metrics::Metrics;
 use crate::peer::{CallError, Method, Target, Transport};
@@ -41,6 +42,7 @@ type Transfer = BoxFuture<'static, Result<Sent, SendError>>;
 /// Creates the connections to members.
 pub(crate) struct Network {
     pub(crate) member_id: u64,
+    pub(crate) process_id: u64,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) log: LogStore,
@@ -54,6 +56,7 @@ pub(crate) struct Network {
 /// Sends messages to one member.
 pub(crate) struct Connection {
     member_id: u64,
+    process_id: u64,
     target: Target,
     transport: Arc<dyn Transport>,
     checkpoints: Arc<Checkpoints>,
@@ -75,6 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, node: &Node) -> Connection {
         Connection {
             member_id: self.member_id,
+            process_id: self.process_id,
             target: Target { id: target, urls: node.peer_urls.clone() },
             transport: Arc::clone(&self.transport),
             checkpoints: Arc::clone(&self.checkpoints),
@@ -150,7 +154,9 @@ impl Connection {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         let may_lead = self.known_committed.check(request.last_log_id);
         may_lead.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
-        let reply = self.call(RPCTypes::Vote, method, codec::encode(&VoteMessage::from(request)), limit).await?;
+        let candidate = Candidate { process_id: self.process_id, peer_urls: self.peers.own_urls() };
+        let message = codec::encode(&(VoteMessage::from(request), candidate));
+        let reply = self.call(RPCTypes::Vote, method, message, limit).await?;
         Ok(codec::decode::<VoteReply>(&reply).map_err(malformed)?.into())
     }
 }
@@ -332,6 +338,11 @@ impl From<&VoteRequest<TypeConfig>> for VoteMessage {
 }
 
 impl VoteMessage {
+    /// The last entry of the candidate's log.
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.last.map(Into::into)
+    }
+
     /// The request as a member with the vote `own` sees it.
     ///
     /// A transfer ends the lease only of the leader that began it. The message does not name that leader, but a successor campaigns in
@@ -340,7 +351,7 @@ impl VoteMessage {
         let follows_previous_leader = own.is_committed() && self.vote.term.checked_sub(1) == Some(own.leader_id().term);
         VoteRequest {
             vote: self.vote.into(),
-            last_log_id: self.last.map(Into::into),
+            last_log_id: self.last_log_id(),
             leadership_transfer_from: (self.leadership_transfer && follows_previous_leader).then_some(own),
         }
     }

@@ -10,22 +10,30 @@ use crate::peer::Target;
 #[derive(Clone)]
 pub(crate) struct Peers {
     own: u64,
+    own_urls: Arc<RwLock<Vec<String>>>,
     others: Arc<RwLock<Vec<Target>>>,
 }
 
 impl Peers {
     pub(crate) fn new(own: u64) -> Self {
-        Self { own, others: Arc::default() }
+        Self { own, own_urls: Arc::default(), others: Arc::default() }
     }
 
     /// Replaces all members. This one may be among them.
     pub(crate) fn set<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Node)>) {
-        let others = members.filter(|(id, _)| **id != self.own);
-        *self.others.write() = others.map(|(id, node)| Target { id: *id, urls: node.peer_urls.clone() }).collect();
+        let targets = members.map(|(id, node)| Target { id: *id, urls: node.peer_urls.clone() });
+        let (own, others): (Vec<_>, _) = targets.partition(|target| target.id == self.own);
+        *self.own_urls.write() = own.into_iter().flat_map(|target| target.urls).collect();
+        *self.others.write() = others;
     }
 
     pub(crate) fn set_targets(&self, others: Vec<Target>) {
         *self.others.write() = others;
+    }
+
+    /// The peer URLs of this member in the membership.
+    pub(crate) fn own_urls(&self) -> Vec<String> {
+        self.own_urls.read().clone()
     }
 
     pub(crate) fn all(&self) -> Vec<Target> {

@@ -38,6 +38,7 @@ use super::leadership::Leadership;
 use super::log_store::LogStore;
 use super::message_id::Received;
 use super::peers::Peers;
+use super::processes::Processes;
 use super::proposal::Proposal;
 use super::read_index::WaitingRead;
 use super::receiver::SnapshotReceiver;
@@ -66,6 +67,7 @@ pub(crate) struct Replica {
     name: String,
     bootstrap: Bootstrap,
     peers: Peers,
+    processes: Arc<Processes>,
     /// Held while this member, as the leader, changes the members.
     changing_members: tokio::sync::Mutex<()>,
     member_rules: crate::config::MemberRules,

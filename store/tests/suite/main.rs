@@ -8,6 +8,7 @@ mod channel;
 mod cluster;
 mod conformance;
 mod consistency;
+mod copies;
 mod full_disk;
 mod hanging_disk;
 mod lost_log;

@@ -157,6 +157,8 @@ type Observer = Arc<dyn Fn(u64, Method) + Send + Sync>;
 struct Link {
     net: Arc<Net>,
     own: OnceLock<u64>,
+    /// True for a copy of a member at another address, which can only call.
+    is_copy: bool,
 }
 
 impl Net {
@@ -264,7 +266,9 @@ impl Transport for Link {
 
     fn serve(&self, member_id: u64, handler: Weak<dyn Handler>) {
         self.own.set(member_id).expect("serve is called once per member");
-        self.net.handlers.lock().insert(member_id, handler);
+        if !self.is_copy {
+            self.net.handlers.lock().insert(member_id, handler);
+        }
     }
 }
 
@@ -380,13 +384,24 @@ impl Cluster {
         config.initial_cluster = (0..known).map(|index| (format!("m{index}"), peer_url(index))).collect();
         config.heartbeat_interval = Duration::from_millis(30);
         config.election_timeout = Duration::from_millis(300);
-        config.transport = Some(Arc::new(Link { net: Arc::clone(&self.net), own: OnceLock::new() }));
+        config.transport = Some(Arc::new(Link { net: Arc::clone(&self.net), own: OnceLock::new(), is_copy: false }));
         (self.adjust)(&mut config);
         config
     }
 
     pub(crate) async fn try_start_member(&mut self, index: usize) -> Result<(), StartError> {
-        let config = self.config(index);
+        self.try_start_with(index, self.config(index)).await
+    }
+
+    /// Starts a copy of a stopped member in `directory`. Calls to its id do not reach it.
+    pub(crate) async fn start_copy(&self, index: usize, directory: &Path) -> Member {
+        copy_files(self.directory(index), directory);
+        let link = Link { net: Arc::clone(&self.net), own: OnceLock::new(), is_copy: true };
+        let config = Config { data_dir: directory.into(), transport: Some(Arc::new(link)), ..self.config(index) };
+        start(config, &daemon::Supervisor::new()).await.unwrap()
+    }
+
+    pub(crate) async fn try_start_with(&mut self, index: usize, config: Config) -> Result<(), StartError> {
         self.supervisors[index] = daemon::Supervisor::new();
         let member = start(config, &self.supervisors[index]).await?;
         self.net.ids.lock().insert(peer_url(index), member.status().identity.member_id);

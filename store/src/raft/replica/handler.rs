@@ -5,13 +5,14 @@ use openraft::raft::{AppendError, VoteRequest};
 use std::time::{Duration, Instant};
 
 use super::Replica;
-use crate::peer::{Handler, Method};
+use crate::peer::{Handler, Method, Target};
 use crate::probe::{Bug, planted};
 use crate::raft::codec;
-use crate::raft::network::{self, AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply};
+use crate::raft::network::{self, AppendReply, TransferMessage, TransferReply, VoteReply};
+use crate::raft::processes::{self, Candidate, Unconfirmed};
 use crate::raft::snapshot::Message;
 use crate::raft::stall::Stalled;
-use crate::raft::types::TypeConfig;
+use crate::raft::types::{LogId, TypeConfig};
 
 const PAUSED: &str = "this member is paused: its disk is almost full";
 /// Delay before a paused member rejects entries, because the leader reads and sends them again after each rejection. Shorter than
@@ -67,12 +68,12 @@ impl Replica {
                 Ok(codec::encode(&AppendReply::from(&response)))
             }
             Method::Vote => {
-                let request = self.vote_request(&request)?;
+                let request = self.vote_request(from, &request).await?;
                 let response = self.raft.vote(request).await.map_err(|error| text(&error))?;
                 Ok(codec::encode(&VoteReply::from(&response)))
             }
             Method::PreVote => {
-                let request = self.vote_request(&request)?;
+                let request = self.vote_request(from, &request).await?;
                 let response = self.raft.pre_vote(request).await.map_err(|error| text(&error))?;
                 Ok(codec::encode(&VoteReply::from(&response)))
             }
@@ -121,14 +122,38 @@ impl Replica {
     }
 
     /// Reads a request for a vote. Fails if the candidate must not be elected.
-    fn vote_request(&self, request: &Bytes) -> Result<VoteRequest<TypeConfig>, String> {
-        let message: VoteMessage = codec::decode(request).map_err(|error| error.to_string())?;
+    async fn vote_request(&self, from: u64, request: &Bytes) -> Result<VoteRequest<TypeConfig>, String> {
+        let (message, candidate) = processes::decode_vote(request).map_err(|error| error.to_string())?;
+        if let Some(candidate) = candidate
+            && let Err(error) = self.confirm_process(from, candidate, message.last_log_id()).await
+        {
+            self.processes.log_rejection(from, &error);
+            return Err(error.to_string());
+        }
         let mut request = message.into_request(self.leadership.vote());
         if planted(Bug::VoteForShorterLog) {
             request.last_log_id = self.log.last().max(request.last_log_id);
         }
         self.known_committed.check(request.last_log_id).map_err(|error| error.to_string())?;
         Ok(request)
+    }
+
+    /// Checks that a candidate whose log ends with `last` is the process at the peer URLs of its member.
+    ///
+    /// On a slow link, the request times out during this call. A later one succeeds without it, because a member without a leader greets
+    /// the others regularly.
+    async fn confirm_process(&self, from: u64, candidate: Candidate, last: Option<LogId>) -> Result<(), Unconfirmed> {
+        if self.processes.has_responded(from, candidate.process_id) {
+            return Ok(());
+        }
+        // The newer log has the newer URLs: this member may have been down while the candidate was moved.
+        let reported = Target { id: from, urls: candidate.peer_urls };
+        let target = if last > self.log.last() { reported } else { self.peers.current(&reported) };
+        match self.bootstrap.greet_one(&*self.transport, &target).await {
+            Some(reply) if reply.process_id == candidate.process_id => Ok(()),
+            Some(_) => Err(Unconfirmed::OtherProcess(target.urls.join(", "))),
+            None => Err(Unconfirmed::Unreachable(target.urls.join(", "))),
+        }
     }
 }
 
@@ -139,7 +164,7 @@ fn begins_snapshot(request: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{Batch, Entry, LogId, Payload, Vote};
+    use crate::raft::types::{Batch, Entry, Payload, Vote};
     use openraft::raft::AppendEntriesRequest;
     use store_types::etcdserverpb::PutRequest;
     use store_types::{Command, Operation};

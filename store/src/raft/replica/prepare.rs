@@ -25,6 +25,7 @@ use crate::raft::leadership::Leadership;
 use crate::raft::message_id::{MessageIds, Received};
 use crate::raft::network::Network;
 use crate::raft::peers::Peers;
+use crate::raft::processes::Processes;
 use crate::raft::proposer::{Proposer, QUEUE_BYTES_MAX, QUEUE_COMMANDS_MAX};
 use crate::raft::read_index::{WAITING_READS_MAX, WaitingRead};
 use crate::raft::receiver::SnapshotReceiver;
@@ -76,6 +77,7 @@ impl PreparedReplica {
         let (members, peers) = members(config, &identity_file, &state, is_new)?;
         let state = Arc::new(state);
         let known_committed = KnownCommitted::default();
+        let processes = Arc::new(Processes::new(config.inputs.random()));
         let is_alone = members.len() == 1 && identity_file.joined().is_none();
         let described = Described {
             file: identity_file,
@@ -84,6 +86,7 @@ impl PreparedReplica {
             supported_version: config.supported_version,
             known_committed: known_committed.clone(),
             peers: peers.clone(),
+            processes: Arc::clone(&processes),
         };
         let bootstrap = Bootstrap::new(described, &members, took_part || is_alone);
         if bootstrap.is_self_removed() {
@@ -95,6 +98,7 @@ impl PreparedReplica {
         let stall = Arc::new(StallCheck::new(log.writes(), machine.applies(), config.disk_stall_timeout));
         let network = Network {
             member_id: identity.member_id,
+            process_id: processes.own(),
             transport: Arc::clone(&transport),
             checkpoints: Arc::clone(&checkpoints),
             log: log.clone(),
@@ -121,7 +125,7 @@ impl PreparedReplica {
             transport: Arc::clone(&transport),
             queue,
             forward_timeout: REQUEST_TIMEOUT,
-            message_ids: MessageIds::new(config.inputs.random()),
+            message_ids: MessageIds::new(processes.own()),
             inputs: config.inputs.clone(),
         };
         let failed_leader = FailedLeaderWatch {
@@ -135,6 +139,7 @@ impl PreparedReplica {
             name: config.name.clone(),
             bootstrap,
             peers,
+            processes,
             changing_members: tokio::sync::Mutex::default(),
             member_rules: config.member_rules,
             known_committed,
