@@ -71,10 +71,12 @@ impl Body for SharedBody {
                 (*progress_at, *bytes_since_progress) = (Instant::now(), 0);
             }
         }
-        match reader {
-            Some(reader) => polled.map_ok(|frame| frame.map_data(|payload| reader.read(&payload))),
-            None => polled,
-        }
+        // A chunk is copied, because it can wait for the endpoint, and would keep its whole input buffer.
+        let copy = |chunk: Bytes| match reader {
+            Some(reader) => reader.read(&chunk),
+            None => Bytes::copy_from_slice(&chunk),
+        };
+        polled.map_ok(|frame| frame.map_data(copy))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -191,3 +191,11 @@ async fn an_endpoint_is_not_avoided_because_it_closes_a_connection_without_a_res
     let response = forwarder.respond(second, PEER).await;
     assert_eq!((response.status().as_u16(), forwarder.endpoints.has_failures()), (502, true));
 }
+
+#[tokio::test]
+async fn the_chunks_of_an_http1_upload_keep_no_input_buffer() {
+    let (mut body, mut stream) = open_body(&TcpListener::bind("127.0.0.1:0").await.unwrap(), 2).await;
+    stream.write_all(b"a").await.unwrap();
+    let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
+    assert!(first.is_unique(), "the connection shares the buffer of the chunk");
+}
