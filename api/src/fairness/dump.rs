@@ -138,7 +138,7 @@ fn request_rows(level: &Level, with_details: bool) -> Vec<Row> {
         }
         let number = |number: Option<i64>| number.unwrap_or(-1).to_string();
         let row = |(key, request): (Key, &Request<Entry>)| {
-            let Entry { cx, flow, .. } = &request.info;
+            let (cx, flow) = (request.info.cx.as_ref()?, &request.info.flow);
             let mut row = vec![
                 level.name().to_owned(),
                 flow.name().to_owned(),
@@ -170,9 +170,9 @@ fn request_rows(level: &Level, with_details: bool) -> Vec<Row> {
                 ];
                 row.extend(details.map(str::to_owned));
             }
-            row
+            Some(row)
         };
-        requests.requests().map(row).collect()
+        requests.requests().filter_map(row).collect()
     })
 }
 

@@ -3,6 +3,7 @@
 use super::flow::Flow;
 use super::timer::Timer;
 use super::webhook_wait::WAITING_BYTES_MAX;
+use crate::auth::UserInfo;
 use crate::http::RequestContext;
 use api_machinery::flowcontrol::shares::{self, Limits, Share};
 use api_machinery::flowcontrol::work::{self, SEATS_MAX};
@@ -37,7 +38,9 @@ struct State {
 
 /// A waiting or running request.
 pub(super) struct Entry {
-    pub(super) cx: Arc<RequestContext>,
+    /// `None` after the response. The final seats of a write can last longer, and must not keep its memory or its audit event.
+    pub(super) cx: Option<Arc<RequestContext>>,
+    user: Arc<UserInfo>,
     pub(super) flow: Arc<Flow>,
     /// Notified when a waiting request gets its seats.
     granted: Option<oneshot::Sender<()>>,
@@ -102,7 +105,8 @@ impl Level {
         flow: &Arc<Flow>,
         cx: &Arc<RequestContext>,
     ) -> Result<Started, Rejection> {
-        let entry = Entry { cx: Arc::clone(cx), flow: Arc::clone(flow), granted: None };
+        let entry =
+            Entry { cx: Some(Arc::clone(cx)), user: Arc::clone(&cx.user), flow: Arc::clone(flow), granted: None };
         let mut state = self.state.lock();
         let at = self.now();
         let requests = &mut state.requests;
@@ -125,6 +129,9 @@ impl Level {
     pub(super) fn finish(&self, key: Key) -> Duration {
         let mut state = self.state.lock();
         let now = self.now();
+        if let Some(entry) = state.requests.info_mut(key) {
+            entry.cx = None;
+        }
         state.requests.finish(now, key);
         self.wake(&mut state);
         now
@@ -229,14 +236,33 @@ impl Level {
 
 /// The work with which the request may overtake the queues, if it may.
 fn overtaking_work(requests: &QueueSet<Entry>, work: Work, cx: &RequestContext) -> Option<Work> {
-    requests.overtaking_work(work, |other| client_of(&other.cx) == client_of(cx))
+    requests.overtaking_work(work, |other| client_of(&other.user) == client_of(&cx.user))
 }
 
 /// The name under which the seats of a request count. The service accounts of a namespace share one, except in `kube-system`: a tenant
 /// that keeps one controller busy must not block the others.
-fn client_of(cx: &RequestContext) -> &str {
-    match cx.user.owner() {
-        "system:serviceaccount:kube-system" => &cx.user.name,
+fn client_of(user: &UserInfo) -> &str {
+    match user.owner() {
+        "system:serviceaccount:kube-system" => &user.name,
         owner => owner,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::filters::request_info::RequestInfo;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_final_seats_of_a_write_do_not_keep_its_context() {
+        let level = Arc::new(Level::new("level", &Arc::default()));
+        level.set_seats(1);
+        let flow = Arc::new(Flow::new("flow", "", None, Arc::clone(&level), ""));
+        let info = RequestInfo::from_parts(&::http::Method::POST, "/api/v1/namespaces", "").unwrap();
+        let cx = Arc::new(RequestContext::new(info, Arc::default()));
+        let work = Work { seats: 1, final_seats: 1, final_time: Duration::from_millis(5) };
+        level.finish(level.start(0, work, &flow, &cx).unwrap().key);
+        assert!(!level.is_idle());
+        assert_eq!(Arc::strong_count(&cx), 1);
     }
 }
