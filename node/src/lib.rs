@@ -51,4 +51,4 @@ pub use memory::MachineMemory;
 pub use node_cri::image::tar;
 pub use node_cri::supervise::{Mirror, Missing, Tools, find_program};
 pub use options::{Capacity, CertificateSource, Certificates, HollowOptions, Options, Real, ServerOptions};
-pub use real::{Engine, start_real, stop_containers};
+pub use real::{Engine, check_no_lost_containers, start_real, stop_containers};

@@ -139,6 +139,14 @@ async fn try_to_start(
     Ok(())
 }
 
+/// Checks that no containers run whose `directory` of containerd was deleted or moved.
+///
+/// # Errors
+/// There are such containers.
+pub fn check_no_lost_containers(directory: &Path) -> std::io::Result<()> {
+    state_folder::check_no_lost_containers(directory, Path::new(state_folder::PARENT))
+}
+
 fn configure_containerd(
     directory: &Path,
     tools: Tools,

@@ -15,6 +15,7 @@ use std::time::Duration;
 /// Time between two attempts to lock the data directory.
 const LOCK_PERIOD: Duration = Duration::from_millis(100);
 const LOCK_ATTEMPTS_MAX: usize = 50;
+const CONTAINERD_FOLDER: &str = "node/containerd";
 
 /// Flags of `raftsman stop-containers`.
 #[derive(Args)]
@@ -48,13 +49,15 @@ fn stop_all(directories: &[PathBuf]) -> Result<()> {
 /// The directories in which a node has run, or else that of the server. A machine that has changed its role has both.
 fn with_nodes(of_agent: PathBuf, of_server: PathBuf) -> Vec<PathBuf> {
     let mut found = vec![of_agent, of_server.clone()];
-    found.retain(|directory| directory.join("node").is_dir());
+    let was_deleted = |directory: &Path| node::check_no_lost_containers(&directory.join(CONTAINERD_FOLDER)).is_err();
+    found.retain(|directory| directory.join("node").is_dir() || was_deleted(directory));
     if found.is_empty() { vec![of_server] } else { found }
 }
 
 fn stop(data_dir: &Path) -> Result<()> {
     files::check_data_dir(data_dir)?;
-    let directory = data_dir.join("node/containerd");
+    let directory = data_dir.join(CONTAINERD_FOLDER);
+    node::check_no_lost_containers(&directory)?;
     let has_own_containerd = directory.is_dir();
     if !has_own_containerd {
         println!("no containers to stop: {} has never run any", data_dir.display());

@@ -10,7 +10,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Contains the state folders of all agents of the machine.
 pub(super) const PARENT: &str = "/run/raftsman";
@@ -26,6 +26,7 @@ const TASKS_FOLDER: &str = "io.containerd.runtime.v2.task/k8s.io";
 ///
 /// In earlier versions `state` was the folder itself. It stays while it has containers, because containerd would lose track of them.
 pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
+    check_no_lost_containers(directory, parent)?;
     fs::create_dir_all(directory)?;
     let link = directory.join("state");
     if !link.is_symlink() && has_containers(&link)? {
@@ -33,14 +34,10 @@ pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
         return Ok(());
     }
     // The name does not come from the link, so that a copy of the data directory gets its own folder.
-    let state_of = |path: &Path| {
-        let hash = hex::encode(Sha256::digest(path.as_os_str().as_bytes()));
-        parent.join(format!("containerd-{hash:.16}"))
-    };
     let state = match fs::read_link(&link) {
         // The data directory may have been moved, with a link at its old path, while its containers kept running.
-        Ok(target) if target == state_of(directory) => target,
-        _ => state_of(&directory.canonicalize()?),
+        Ok(target) if target == state_of(directory, parent) => target,
+        _ => state_of(&directory.canonicalize()?, parent),
     };
     create(parent, PASSABLE_MODE)?;
     create(&state, PASSABLE_MODE)?;
@@ -50,6 +47,43 @@ pub(super) fn prepare(directory: &Path, parent: &Path) -> io::Result<()> {
     }
     mounts::remove(&link)?;
     symlink(state, link)
+}
+
+/// Fails if containers still run that were started from `directory` before it was deleted or moved. A new containerd would forget them
+/// without stopping them.
+pub(super) fn check_no_lost_containers(directory: &Path, parent: &Path) -> io::Result<()> {
+    if directory.join("state").symlink_metadata().is_ok() {
+        return Ok(());
+    }
+    let tasks = state_of(&resolve(directory)?, parent).join(TASKS_FOLDER);
+    if fs::read_dir(tasks).into_iter().flatten().flatten().any(|task| is_running(&task)) {
+        return Err(io::Error::other(format!(
+            "{} was deleted or moved while its containers were running: move it back, or reboot this machine to stop them",
+            directory.display()
+        )));
+    }
+    Ok(())
+}
+
+/// The canonical form of a path whose last parts may not exist.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let resolved = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
+    let resolved = path.ancestors().find_map(resolved).ok_or(io::ErrorKind::NotFound)?;
+    // `join` adds a final slash for an empty rest, which would change the hash.
+    Ok(resolved.components().collect())
+}
+
+/// A process id can be used again, so the cgroup of the process must also have the id of the container.
+fn is_running(task: &fs::DirEntry) -> bool {
+    let pid = fs::read_to_string(task.path().join("init.pid")).ok().and_then(|pid| pid.trim().parse::<u32>().ok());
+    let cgroups = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/cgroup")).ok());
+    cgroups.is_some_and(|cgroups| cgroups.contains(&*task.file_name().to_string_lossy()))
+}
+
+fn state_of(directory: &Path, parent: &Path) -> PathBuf {
+    let hash = hex::encode(Sha256::digest(directory.as_os_str().as_bytes()));
+    parent.join(format!("containerd-{hash:.16}"))
 }
 
 fn has_containers(state: &Path) -> io::Result<bool> {
@@ -118,5 +152,29 @@ mod tests {
         fs::remove_dir(&container).unwrap();
         prepare(&directory, &parent).unwrap();
         assert!(fs::read_link(&state).unwrap().starts_with(&parent));
+    }
+
+    #[test]
+    fn the_running_containers_of_a_deleted_data_directory_are_reported() {
+        let root = tempfile::tempdir().unwrap();
+        let [data, parent] = ["data", "run"].map(|name| root.path().join(name));
+        let directory = data.join("node/containerd");
+        prepare(&directory, &parent).unwrap();
+        let tasks = fs::read_link(directory.join("state")).unwrap().join(TASKS_FOLDER);
+        // This process stands for both containers. Only the first id is part of each list of cgroups.
+        let [running, ended] = [":", "ended"].map(|id| tasks.join(id));
+        for task in [&running, &ended] {
+            fs::create_dir_all(task).unwrap();
+            fs::write(task.join("init.pid"), std::process::id().to_string()).unwrap();
+        }
+        prepare(&directory, &parent).unwrap();
+
+        for deleted in [&directory.join("state"), &data] {
+            fs::remove_dir_all(deleted).unwrap();
+            let error = prepare(&directory, &parent).unwrap_err().to_string();
+            assert!(error.contains("while its containers were running"), "{error}");
+        }
+        fs::remove_dir_all(running).unwrap();
+        prepare(&directory, &parent).unwrap();
     }
 }
