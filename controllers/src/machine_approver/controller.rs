@@ -41,7 +41,9 @@ pub(super) async fn reconcile(client: &Client, csr: &CertificateSigningRequest) 
         && !reserve(client, &node, &key).await?
     {
         let message = format!(
-            "the node name {node:?} is invalid or in use: choose another one, or delete the Node and its Lease in {NODE_LEASES}"
+            "the node name {node:?} is invalid or in use: if another machine has it, choose another name, because that machine keeps its \
+             certificate even without its Node. If this machine had it or replaces one that is gone, run `raftsman stop-containers`, \
+             save the Node's labels and taints, and delete the Node and its Lease in {NODE_LEASES}"
         );
         condition("Denied", "NodeNameUnavailable", message, Timestamp::now())
     } else {

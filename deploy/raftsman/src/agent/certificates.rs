@@ -63,7 +63,11 @@ impl Certificates {
             match self.stored(identity)?.filter(|(_, facts)| !facts.remaining().is_zero()) {
                 Some((pem, facts)) => {
                     let (folder, user) = (self.folder.display(), facts.common_name);
-                    ensure!(user == identity.user(&self.node), "{folder} belongs to {user}: change --node-name");
+                    ensure!(
+                        user == identity.user(&self.node),
+                        "{folder} belongs to {user}: if this machine was renamed, set --node-name to its old name; if it is a copy of \
+                         that node, delete the folder and join with a token"
+                    );
                     self.install(identity, &pem);
                 }
                 None => self.renew(identity).await.context("failed to join the cluster")?,

@@ -71,7 +71,11 @@ fn may_send_token(has_saved_ca: bool, folder: &Path) -> Result<bool> {
         let problem = format!("the token is for another CA than {}", folder.join(CA_FILE).display());
         let has_joined = folder.join(Identity::Node.name()).with_extension("pem").exists();
         ensure!(has_joined, "{problem}: delete {} to join another cluster", folder.display());
-        tracing::warn!("{problem}; it is not used");
+        tracing::warn!(
+            "{problem}; it is not used, and this node stays in its cluster. To join another one, stop the agent, run \
+             `raftsman stop-containers`, and delete {}. After a rotation of the CA, just remove the token from the settings",
+            folder.display()
+        );
     }
     Ok(has_saved_ca)
 }
