@@ -241,6 +241,11 @@ async fn check_quorum_is_lost(data_dir: &Path, store_dir: &Path) -> Result<()> {
             "{name:?} already runs another cluster, as after a reset or restore, so a reset would give two clusters. Join that one with \
              `raftsman member add` there. To split the cluster on purpose, add --force"
         ),
+        Quorum::Untrusted(name) => bail!(
+            "{name:?} runs, but one of the two certificates is rejected, so a reset could give two clusters. This server may have been \
+             removed before a rotation of the CAs: check `raftsman member list` there, and `raftsman certificate check` on both. To \
+             reset anyway, add --force"
+        ),
         Quorum::NewerMember(name) => bail!(
             "{name:?} has newer data than this member. Start this server again. If the cluster still has no quorum then, stop \
              {name:?} and run `raftsman member reset` there. To give up its newer writes, add --force"

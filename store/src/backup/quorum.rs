@@ -1,7 +1,7 @@
 //! Checks if a reset of a stopped member would give two clusters, or lose writes that a running member still has.
 
 use bytes::Bytes;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use prost::Message;
 use std::path::Path;
 use std::time::Duration;
@@ -24,6 +24,8 @@ pub enum Quorum {
     Reached(Vec<String>),
     /// The named member responded for another cluster, as after a reset or restore.
     OtherCluster(String),
+    /// The named member runs, but one side rejects the other's certificate, as after a rotation that the stopped member has missed.
+    Untrusted(String),
     /// There is no quorum, but the named member has the newest log of those that responded, and a newer one than the stopped member.
     NewerMember(String),
     /// Too few of the others responded, or there are none.
@@ -62,16 +64,21 @@ pub async fn find_quorum(data_dir: &Path, tls: impl FnOnce(&str) -> Option<Tls>)
     let call_all = |method: Method| {
         join_all(targets.iter().map(|target| transport.call(target, method, Bytes::new(), CALL_TIMEOUT)))
     };
-    let (greetings, indexes) = join(call_all(Method::Greet), call_all(Method::ReadIndex)).await;
+    let handshakes = join_all(targets.iter().map(|target| transport.shows_certificate(target, CALL_TIMEOUT)));
+    let (greetings, indexes, handshakes) =
+        join3(call_all(Method::Greet), call_all(Method::ReadIndex), handshakes).await;
     // The id, the name and the last entry of each member that responded. Those with an empty log take no part in consensus.
     let mut running = Vec::new();
-    for ((id, node), response) in others.into_iter().zip(greetings) {
+    for (((id, node), response), shows_certificate) in others.into_iter().zip(greetings).zip(handshakes) {
         match response.map(Greeting::decode) {
             Ok(Ok(reply)) if reply.bootstrapped => {
                 running.push((*id, node.name.clone(), (reply.last_term, reply.last_index)))
             }
             Err(CallError::Rejected(reason)) if reason.starts_with(CLUSTER_MISMATCH) => {
                 return Ok(Quorum::OtherCluster(node.name.clone()));
+            }
+            Err(CallError::NotConnected(_) | CallError::Unreachable(_)) if shows_certificate => {
+                return Ok(Quorum::Untrusted(node.name.clone()));
             }
             _ => {}
         }

@@ -5,18 +5,20 @@ mod moved;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::Shared;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use http::Uri;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio_rustls::rustls;
 
 use self::moved::KnownUrls;
 use super::proto::Envelope;
@@ -70,6 +72,22 @@ impl GrpcTransport {
             connections: Mutex::default(),
             tasks: Mutex::default(),
         }
+    }
+
+    /// True if a server at one of the member's URLs sends a certificate within `limit`, whether it is trusted or not.
+    pub(crate) async fn shows_certificate(&self, target: &Target, limit: Duration) -> bool {
+        let Some(tls) = self.tls.as_deref() else { return false };
+        let shows = async |url: &String| match MemberClient::connect(url, Some(tls)).await {
+            Ok(_) => true,
+            // HTTP/2 begins after the handshake, and can already find the connection closed.
+            Err(error) if error.is::<h2::Error>() => true,
+            Err(error) => {
+                let cause = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+                matches!(cause.and_then(|cause| cause.downcast_ref()), Some(rustls::Error::InvalidCertificate(_)))
+            }
+        };
+        let attempts: FuturesUnordered<_> = target.urls.iter().map(shows).collect();
+        tokio::time::timeout(limit, attempts.any(std::future::ready)).await.unwrap_or(false)
     }
 
     /// Connects in a task, because that can take longer than a heartbeat may wait.

@@ -70,6 +70,10 @@ impl GrpcTransport {
     pub(crate) fn new(_identity: Identity, _tls: Option<Tls>) -> Self {
         Self
     }
+
+    pub(crate) async fn shows_certificate(&self, _: &Target, _: Duration) -> bool {
+        false
+    }
 }
 
 #[async_trait]

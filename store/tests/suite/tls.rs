@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use store::backup::{Quorum, find_quorum};
 use store::{Member, Tls, start};
 use store_client::Store;
 use store_client::remote::{RemoteOptions, RemoteStore, RemoteTls};
@@ -164,4 +165,34 @@ async fn the_connection_of_a_member_ends_when_its_authority_is_removed() {
     member.members().use_replaced_certificates();
     eventually("the connection ends", || async { (!is_served(channel.clone()).await).then_some(()) }).await;
     member.shut_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_missed_a_rotation_does_not_count_the_others_as_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let urls = ["a", "b"].map(|name| (name.to_owned(), format!("https://127.0.0.1:{}", free_port())));
+    let start_member = async |index: usize, tls: &Tls| {
+        let (name, url) = urls[index].clone();
+        let config = store::Config {
+            initial_cluster: urls.to_vec(),
+            listen_peer_urls: vec![url],
+            peer_tls: Some(tls.clone()),
+            name: name.clone(),
+            ..single(&path(&name))
+        };
+        start(config, &daemon::Supervisor::new()).await.unwrap()
+    };
+    let [old, new] = ["old", "new"].map(|name| make_tls(&path(name)));
+    let (a, b) = tokio::join!(start_member(0, &old), start_member(1, &old));
+    eventually("the cluster takes a write", || async { a.client().put(put("k", "v")).await.ok() }).await;
+    tokio::join!(a.shut_down(), b.shut_down());
+
+    let b = start_member(1, &new).await;
+    let trusts_new = Tls { trusted_ca_file: new.trusted_ca_file.clone(), ..old.clone() };
+    for tls in [old, trusts_new] {
+        let found = find_quorum(&path("a"), |_| Some(tls)).await.unwrap();
+        assert_eq!(found, Quorum::Untrusted("b".into()));
+    }
+    b.shut_down().await;
 }
