@@ -74,6 +74,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         Command::RotateCa { remove_old: true, .. } => {
             follow(&data_dir, Change::Finish, |progress| progress.is_none())?;
             println!("the old CAs of the API and the store are not trusted any more");
+            println!(
+                "save a backup now: earlier ones trust the old CAs, and so do servers that were removed but still run"
+            );
             println!("the front-proxy CA is unchanged; deploy/MACHINES.md explains how to replace it");
             println!("if keys have leaked, this is not enough: see \"Leaked keys of a server\" in deploy/MACHINES.md");
             Ok(())
@@ -164,7 +167,7 @@ fn check(data_dir: &Path, output: Output) -> Result<()> {
         Output::Json => println!("{}", serde_json::to_string_pretty(&rows)?),
         Output::Text => print!("{}", table(&rows)),
     }
-    for warning in pki.missing_key_warnings() {
+    for warning in pki.missing_key_warnings().iter().map(String::as_str).chain(pki.rotation_warning()) {
         eprintln!("warning: {warning}");
     }
     pki.check_keys_are_complete()?;

@@ -108,6 +108,13 @@ impl Pki {
         AUTHORITIES.into_iter().map(|name| self.key_file(name)).filter(|key| !key.is_file()).map(warning).collect()
     }
 
+    /// A warning if the files are from the middle of a rotation of the authorities.
+    pub(crate) fn rotation_warning(&self) -> Option<&'static str> {
+        let warning = "a rotation of the CAs is unfinished, so the old ones are still trusted: run `raftsman certificate rotate-ca` on a \
+                       running server, and again with --remove-old";
+        self.cross_signed_file("ca").exists().then_some(warning)
+    }
+
     /// All certificates by the names of their files, those of authorities included.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ mod staging;
 use crate::backup::regular::{ID_FILE, write_id};
 use crate::backup::{SETTINGS_FILE, attached, warn_if_incomplete, warn_if_keys_are_lacking};
 use crate::config;
+use crate::pki::Pki;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 pub(crate) use staging::{Staging, finish};
@@ -101,6 +102,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         );
     }
     report(arguments, &archive, &restored, (!is_alone).then_some(origin), is_server);
+    if let Some(warning) = Pki::open(&arguments.data_dir.join("pki")).ok().and_then(|pki| pki.rotation_warning()) {
+        eprintln!("warning: {warning}");
+    }
     for warning in warnings {
         eprintln!("warning: {}: {warning}", arguments.data_dir.join(SETTINGS_FILE).display());
     }

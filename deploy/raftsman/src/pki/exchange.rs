@@ -173,6 +173,7 @@ mod tests {
             pki.apply(&exchange).unwrap();
             pki.renew_due().unwrap();
             assert_eq!(admin != pki.pair("admin").unwrap(), phase == Phase::Sign, "{phase:?}");
+            assert_eq!(pki.rotation_warning().is_some(), phase != Phase::Remove, "{phase:?}");
             let leaves = ["a.apiserver", "a.store"];
             for ((authority, leaf), old) in AUTHORITIES.into_iter().zip(leaves).zip(&old) {
                 let new = &exchange.successors[authority].certificate;
