@@ -6,7 +6,7 @@ use crate::informers::{FullList, MetadataInformer};
 use kube::api::DynamicObject;
 use kube::{Api, Client};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ type Name = (String, String);
 
 /// All kinds. Those that are collected and have no informer elsewhere have a watch of their own.
 #[derive(Default)]
-pub(super) struct Kinds(Mutex<HashMap<Name, Entry>>);
+pub(super) struct Kinds(Mutex<BTreeMap<Name, Entry>>);
 
 struct Entry {
     kind: Kind,
@@ -64,7 +64,7 @@ impl Kinds {
         // Of two kinds with one name, the first is used.
         let served: HashMap<Name, &Kind> = served.iter().rev().map(|kind| (name(kind), kind)).collect();
         let mut kinds = self.0.lock();
-        let others = kinds.extract_if(|name, entry| served.get(name) != Some(&&entry.kind));
+        let others = kinds.extract_if(.., |name, entry| served.get(name) != Some(&&entry.kind));
         others.map(|(_, entry)| (entry.kind, entry.watch)).collect()
     }
 
@@ -106,11 +106,13 @@ impl Kinds {
 }
 
 /// As in the REST mapper of client-go, a kind is also found by its name in lower case.
-fn find<'a>(kinds: &'a HashMap<Name, Entry>, api_version: &str, kind: &str) -> Option<&'a Entry> {
-    let has_name =
-        |name: &Name| name.0 == api_version && name.1.bytes().map(|byte| byte.to_ascii_lowercase()).eq(kind.bytes());
-    let exact = kinds.get(&(api_version.to_owned(), kind.to_owned()));
-    exact.or_else(|| kinds.iter().find(|(name, _)| has_name(name)).map(|(_, entry)| entry))
+fn find<'a>(kinds: &'a BTreeMap<Name, Entry>, api_version: &str, kind: &str) -> Option<&'a Entry> {
+    let has_name = |name: &Name| name.1.bytes().map(|byte| byte.to_ascii_lowercase()).eq(kind.bytes());
+    kinds.get(&(api_version.to_owned(), kind.to_owned())).or_else(|| {
+        let mut of_version =
+            kinds.range((api_version.to_owned(), String::new())..).take_while(|(name, _)| name.0 == api_version);
+        of_version.find(|(name, _)| has_name(name)).map(|(_, entry)| entry)
+    })
 }
 
 fn name(kind: &Kind) -> Name {
