@@ -46,9 +46,11 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     let joined = data_dir.join(JOINED_FILE);
     if joined.is_file() {
         files::check_owner(&joined)?;
-        // Only the flag is checked: a configuration file can have an outdated token, or one that is meant for another server.
-        if flags.join.is_some() {
-            check_same_token(&settings, &joined)?;
+        // Only the flag is rejected: a configuration file can have an outdated token, or one that is meant for another server.
+        match check_same_token(&settings, &joined) {
+            Err(error) if flags.join.is_some() => return Err(error),
+            Err(error) if settings.join.is_some() => eprintln!("warning: `join` and `token` are ignored: {error:#}"),
+            _ => {}
         }
         return Ok((settings.or(Settings::read(&joined)?), true));
     }
