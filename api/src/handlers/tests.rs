@@ -27,6 +27,7 @@ mod permissions;
 mod plugins;
 mod policies;
 mod policy_inputs;
+mod policy_memory;
 mod policy_parameters;
 mod protobuf;
 mod proxied_pages;
