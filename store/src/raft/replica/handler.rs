@@ -140,15 +140,17 @@ impl Replica {
 
     /// Checks that a candidate whose log ends with `last` is the process at the peer URLs of its member.
     ///
-    /// On a slow link, the request times out during this call. A later one succeeds without it, because a member without a leader greets
-    /// the others regularly.
+    /// On a slow link, the request can time out during this call. A later one needs no call, because a member without a leader greets
+    /// the others regularly, at the URLs that it knows.
     async fn confirm_process(&self, from: u64, candidate: Candidate, last: Option<LogId>) -> Result<(), Unconfirmed> {
         if self.processes.has_responded(from, candidate.process_id) {
             return Ok(());
         }
-        // The newer log has the newer URLs: this member may have been down while the candidate was moved.
+        // The newer log has the newer URLs: this member may have been down while the candidate was moved. A leader that is being removed
+        // has none.
+        let has_newer_urls = last > self.log.last() && !candidate.peer_urls.is_empty();
         let reported = Target { id: from, urls: candidate.peer_urls };
-        let target = if last > self.log.last() { reported } else { self.peers.current(&reported) };
+        let target = if has_newer_urls { reported } else { self.peers.current(&reported) };
         match self.bootstrap.greet_one(&*self.transport, &target).await {
             Some(reply) if reply.process_id == candidate.process_id => Ok(()),
             Some(_) => Err(Unconfirmed::OtherProcess(target.urls.join(", "))),

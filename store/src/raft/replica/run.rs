@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{PreparedReplica, Replica};
 use crate::error::{Removed, StartError};
 use crate::raft::read_index::ReadIndexRequester;
-use crate::raft::types::{Node, TypeConfig};
+use crate::raft::types::{Membership, Node, TypeConfig};
 use crate::raft::{cluster_version, heartbeats};
 
 const BOOTSTRAP: TaskKind = TaskKind { name: "store-bootstrap", on_error: OnError::ShutDown };
@@ -122,9 +122,8 @@ impl Replica {
     pub(crate) async fn own_peer_urls(&self) -> Vec<String> {
         let own = self.identity.member_id;
         let urls = self.raft.with_raft_state(move |state| {
-            let membership = state.membership_state.effective();
-            let has_others = membership.nodes().count() > 1;
-            membership.get_node(&own).filter(|_| has_others).map(|node| node.peer_urls.clone())
+            let memberships = &state.membership_state;
+            urls_to_serve(own, memberships.effective().membership(), memberships.committed().membership())
         });
         urls.await.ok().flatten().unwrap_or_default()
     }
@@ -148,6 +147,13 @@ impl Replica {
             .map_err(|_| "the member did not become ready".to_owned())?
             .map_err(|error| format!("the member did not become ready: {error}"))
     }
+}
+
+/// A leader whose removal is not committed must still be reachable: it may be the only member that can be elected to complete it.
+fn urls_to_serve(own: u64, effective: &Membership, committed: &Membership) -> Option<Vec<String>> {
+    let membership = if effective.get_node(&own).is_some() { effective } else { committed };
+    let has_others = membership.nodes().count() > 1;
+    membership.get_node(&own).filter(|_| has_others).map(|node| node.peer_urls.clone())
 }
 
 /// Announces changes of the leadership to the other tasks. Fails when consensus fails: the process must not go on without it.
@@ -182,5 +188,23 @@ async fn watch_consensus(replica: Arc<Replica>, stop: CancellationToken) -> Resu
         if ended {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_serves_the_others_until_its_removal_is_committed() {
+        let of = |ids: &[u64]| {
+            let nodes = ids.iter().map(|id| (*id, Node::initial(id.to_string(), vec![format!("http://{id}")])));
+            Membership::new(vec![ids.iter().copied().collect()], BTreeMap::from_iter(nodes)).unwrap()
+        };
+        let own = Some(vec!["http://1".to_owned()]);
+        assert_eq!(urls_to_serve(1, &of(&[1, 2]), &of(&[1])), own);
+        assert_eq!(urls_to_serve(1, &of(&[2]), &of(&[1, 2])), own);
+        assert_eq!(urls_to_serve(1, &of(&[2]), &of(&[2])), None);
+        assert_eq!(urls_to_serve(1, &of(&[1]), &of(&[1, 2])), None, "it is alone");
     }
 }
