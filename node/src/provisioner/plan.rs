@@ -102,12 +102,13 @@ pub(super) fn removal(volume: &PersistentVolume) -> Removal {
         volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).is_some_and(|claim| claim.uid.is_some());
     let is_held = volume.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER);
     match (policy, phase) {
-        (Some("Delete"), Some("Released" | "Failed")) if had_claim || is_deleted => Removal::Delete,
-        (Some("Delete"), Some("Available")) if is_deleted => Removal::Delete,
-        // The controller does not select a deleted volume, and the claim needs the name for a new one.
-        (Some("Delete"), Some("Pending")) if is_deleted && is_held => Removal::Release,
+        // A user has removed the finalizer to keep the data.
+        _ if is_deleted && !is_held => Removal::Keep,
+        (Some("Delete"), Some("Released" | "Failed")) if had_claim => Removal::Delete,
+        // The controller does not select a deleted volume, and a waiting claim needs the name for a new one.
+        (Some("Delete"), Some("Pending" | "Available" | "Released" | "Failed")) if is_deleted => Removal::Release,
         (Some("Delete"), _) => Removal::Keep,
-        _ if is_deleted && is_held => Removal::Release,
+        _ if is_deleted => Removal::Release,
         _ => Removal::Keep,
     }
 }
@@ -203,5 +204,25 @@ mod tests {
         let spec = json!({"persistentVolumeReclaimPolicy": "Delete"});
         let volume = json!({"metadata": {}, "spec": spec, "status": {"phase": "Released"}});
         assert_eq!(removal(&serde_json::from_value(volume).unwrap()), Removal::Keep);
+    }
+
+    #[test]
+    fn deleting_a_volume_erases_its_folder_only_if_its_claim_has_released_it() {
+        for (phase, claim_uid, finalizer, expected) in [
+            ("Available", None, FINALIZER, Removal::Release),
+            ("Available", None, "other", Removal::Keep),
+            ("Released", None, FINALIZER, Removal::Release),
+            ("Released", Some("u1"), "other", Removal::Keep),
+            ("Released", Some("u1"), FINALIZER, Removal::Delete),
+        ] {
+            let metadata = json!({"finalizers": [finalizer], "deletionTimestamp": "2026-01-01T00:00:00Z"});
+            let spec = json!({"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"uid": claim_uid}});
+            let volume = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}});
+            assert_eq!(
+                removal(&serde_json::from_value(volume).unwrap()),
+                expected,
+                "{phase} {claim_uid:?} {finalizer}"
+            );
+        }
     }
 }
