@@ -116,7 +116,9 @@ impl Provisioner {
         }
         let name = name_for(claim);
         let path = root.as_deref().unwrap_or(Path::new(SIMULATED)).join(&name);
-        let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
+        // After a restore, the folder can have files that were written for another claim.
+        let has_files = root.is_some() && has_files(&path).await;
+        let policy = if has_files { "Retain" } else { class.reclaim_policy.as_deref().unwrap_or("Delete") };
         let made = match plan::volume(claim, policy, node, &path) {
             Ok(volume) => self
                 .make(root.as_deref(), &path)
@@ -140,6 +142,11 @@ impl Provisioner {
             Ok(_) => {
                 let message = format!("Successfully provisioned volume {name}");
                 self.recorder.event(claim, Level::Normal, "ProvisioningSucceeded", message);
+                if has_files {
+                    let message =
+                        format!("the folder of volume {name} already had files, so its reclaim policy is Retain");
+                    self.recorder.event(claim, Level::Warning, "VolumeNotEmpty", message);
+                }
                 Ok(Next::Wait)
             }
             Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
@@ -233,6 +240,11 @@ impl Provisioner {
     }
 }
 
+async fn has_files(folder: &Path) -> bool {
+    let Ok(mut entries) = tokio::fs::read_dir(folder).await else { return false };
+    !matches!(entries.next_entry().await, Ok(None))
+}
+
 /// True if the object does not exist.
 fn is_gone<T>(outcome: Result<T, kube::Error>) -> Result<bool, kube::Error> {
     match outcome {
@@ -313,6 +325,17 @@ mod tests {
             let (outcome, has_folder) = provision(server.client()).await;
             assert_eq!(outcome.unwrap(), Next::Wait);
             assert_eq!((server.get(VOLUME).is_some(), has_folder), (is_served, is_served), "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_volume_retains_files_that_its_folder_already_had() {
+        for (existing, policy) in [("pvc-u1", "Delete"), ("pvc-u1/data", "Retain")] {
+            let root = tempfile::tempdir().unwrap();
+            fs::create_dir_all(root.path().join(existing)).unwrap();
+            let server = Server::with([(CLASS, json!({"metadata": {"name": "c"}, "provisioner": NAME}))]);
+            provision_in(root.path(), server.client()).await.0.unwrap();
+            assert_eq!(server.get(VOLUME).unwrap()["spec"]["persistentVolumeReclaimPolicy"], policy);
         }
     }
 
