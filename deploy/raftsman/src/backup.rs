@@ -161,7 +161,9 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
 }
 
 /// Fails if the new backup has a defect, and the one in `file` either lacks it or cannot be read. A damaged file may be replaced.
+/// Also fails if the two are of different clusters.
 pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
+    check_same_cluster(new, file)?;
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
     for check in [check_no_alarm, check_complete, check_is_of_server, check_keys, attached::check_secrets] {
         let Err(error) = check(new) else { continue };
@@ -173,6 +175,22 @@ pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
             }
             Ok(_) | Err(OpenError::Damage(_) | OpenError::Content(_)) => {}
         }
+    }
+    Ok(())
+}
+
+/// Fails if `file` has a backup of another cluster, as after a server has started on an empty mount point. Compares the key of
+/// service-account tokens, which a restore, a reset and a rotation of the CAs all keep.
+fn check_same_cluster(new: &Archive, file: &Path) -> Result<()> {
+    let name = format!("{}/service-account.key", attached::PKI);
+    let key = |archive: &Archive| Some(archive.files().ok()?.into_iter().find(|file| file.name == name)?.content);
+    // A truncated key is a defect of its backup, and no sign of another cluster.
+    let whole_key = |archive: &Archive| key(archive).filter(|key| String::from_utf8_lossy(key).contains("-----END "));
+    let Some(new_key) = whole_key(new) else { return Ok(()) };
+    if Archive::open(file).ok().and_then(|old| whole_key(&old)).is_some_and(|old_key| old_key != new_key) {
+        bail!(
+            "they have different service-account keys, so they are of different clusters; if that is intended, move the earlier one away"
+        );
     }
     Ok(())
 }

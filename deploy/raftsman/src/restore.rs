@@ -232,6 +232,22 @@ mod tests {
     }
 
     #[test]
+    fn a_backup_is_not_replaced_by_that_of_another_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        let [first, restored, other, backup] =
+            ["first", "restored", "other", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&first);
+        create_keys_and_store(&other);
+        crate::backup::save(&first, &backup).unwrap();
+        let earlier = std::fs::read(&backup).unwrap();
+        let error = crate::backup::save(&other, &backup).map(drop).unwrap_err();
+        assert!(error.to_string().contains("different clusters"), "{error:#}");
+        assert!(std::fs::read(&backup).unwrap() == earlier);
+        run(&["restore"], [&backup, &restored]);
+        crate::backup::save(&restored, &backup).unwrap();
+    }
+
+    #[test]
     fn a_worse_backup_replaces_neither_an_unreadable_nor_a_better_incomplete_one() {
         let folder = tempfile::tempdir().unwrap();
         let [server, store, backup, incomplete] =
