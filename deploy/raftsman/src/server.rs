@@ -69,7 +69,12 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         [&settings.join, &settings.initial_cluster, &settings.backup_interval].iter().any(|flag| flag.is_some());
     ensure!(settings.etcd_servers.is_none() || !needs_store, "--etcd-servers: members and backups are left to etcd");
     let (settings, has_joined) = join::client::join(settings, arguments.settings)?;
-    let config = Config { has_joined, ..settings.resolve()? };
+    let joined = settings.data_dir().join(join::client::JOINED_FILE);
+    let config = settings.resolve().map_err(|error| match has_joined {
+        true => anyhow::anyhow!("{error:#} (the flags of the join are saved in {})", joined.display()),
+        false => error,
+    })?;
+    let config = Config { has_joined, ..config };
     logs::init(config.log_format, DEFAULT_LOG_FILTER);
     if is_completed | restore::finish(&config.data_dir)? {
         tracing::info!(data_dir = %config.data_dir.display(), "completed an interrupted restore");

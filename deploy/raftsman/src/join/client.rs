@@ -52,7 +52,7 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
             Err(error) if settings.join.is_some() => eprintln!("warning: `join` and `token` are ignored: {error:#}"),
             _ => {}
         }
-        return Ok((settings.or(Settings::read(&joined)?), true));
+        return Ok((settings.or(read_saved(&joined)?), true));
     }
     let unfinished = data_dir.join(UNFINISHED_FILE);
     let Some(address) = settings.join.clone() else {
@@ -117,6 +117,11 @@ pub(crate) fn join(settings: Settings, flags: Settings) -> Result<(Settings, boo
     files::write_private(&joined, format!("{TOKEN_NOTE}{}\n{}", token_hash(&token), kept.to_toml()?).as_bytes())?;
     std::fs::remove_file(&unfinished).with_context(|| format!("failed to remove {}", unfinished.display()))?;
     Ok((settings.or(from_join), true))
+}
+
+/// The settings that a join has saved, without its `--data-dir`: the directory may have been moved to the default path since.
+fn read_saved(joined: &Path) -> Result<Settings> {
+    Ok(Settings { data_dir: None, ..Settings::read(joined)? })
 }
 
 /// Fails if a server that has joined gets a new join command. It would seem to succeed, but run its old cluster, as after a reset.
@@ -334,5 +339,14 @@ mod tests {
         let name = ServerName::try_from("localhost").unwrap();
         let error = expired.check(&chain[0], &chain[1..], &name, UnixTime::now()).unwrap_err();
         assert_eq!(error, rustls::Error::InvalidCertificate(rustls::CertificateError::Expired));
+    }
+
+    #[test]
+    fn the_saved_settings_do_not_lead_back_to_the_directory_of_the_join() {
+        let folder = tempfile::tempdir().unwrap();
+        let joined = folder.path().join(JOINED_FILE);
+        std::fs::write(&joined, "data-dir = '/old'\nname = 'b'").unwrap();
+        let settings = Settings::default().or(read_saved(&joined).unwrap());
+        assert_eq!((settings.data_dir(), settings.name.as_deref()), (Settings::default().data_dir(), Some("b")));
     }
 }
