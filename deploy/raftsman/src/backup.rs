@@ -197,6 +197,8 @@ fn check_same_cluster(new: &Archive, file: &Path) -> Result<()> {
 
 /// A backup of a data directory that no process uses.
 fn save_stopped(data_dir: &Path, target: Target) -> Result<Target> {
+    // Opening the store writes files.
+    crate::data_dir::check_written_by_owner(data_dir)?;
     crate::restore::finish(data_dir)?;
     let nested = data_dir.join("store");
     let store_dir = if nested.is_dir() { nested.as_path() } else { data_dir };

@@ -67,6 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         Command::Check { output } => check(&data_dir, *output),
         Command::Renew { names, lifetime: text } => {
             let lifetime = text.as_deref().map(lifetime).transpose()?;
+            crate::data_dir::check_written_by_owner(&data_dir)?;
             let renewed = Pki::open(&data_dir.join("pki"))?.renew(names, lifetime)?;
             println!("renewed {}", renewed.join(", "));
             Ok(())

@@ -2,7 +2,8 @@
 
 use crate::config::Settings;
 use crate::{files, local_socket, status};
-use anyhow::Result;
+use anyhow::{Result, bail};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Configuration file of the systemd service.
@@ -22,6 +23,24 @@ pub(crate) fn resolve_or(flag: Option<&Path>, default: impl FnOnce() -> PathBuf)
     let data_dir = flag.map_or_else(default, Path::to_path_buf);
     files::check_data_dir(&data_dir)?;
     Ok(data_dir)
+}
+
+/// Fails if root would write to the directory of a server or store that runs as another user, who could not read the new files.
+pub(crate) fn check_written_by_owner(data_dir: &Path) -> Result<()> {
+    // The directory itself can belong to the user who started the server with sudo.
+    let created = ["store/identity.json", "identity.json", crate::server::etcd::FOLDER]
+        .iter()
+        .find_map(|name| data_dir.join(name).metadata().ok());
+    if let Some(owner) =
+        created.map(|file| file.uid()).filter(|owner| *owner != 0 && rustix::process::geteuid().is_root())
+    {
+        bail!(
+            "the data in {} belongs to the user {owner}, who could not read the files that root writes: use `sudo -u '#{owner}'`, or \
+             make root the owner of all files if the server runs as root",
+            data_dir.display()
+        );
+    }
+    Ok(())
 }
 
 /// The data directory of the systemd service.

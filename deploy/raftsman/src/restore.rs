@@ -248,6 +248,19 @@ mod tests {
     }
 
     #[test]
+    fn root_does_not_write_to_the_stopped_store_of_another_user() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: only root can give files to another user");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let [server, backup] = ["server", "backup"].map(|name| folder.path().join(name));
+        create_keys_and_store(&server);
+        std::os::unix::fs::chown(server.join("store/identity.json"), Some(1234), None).unwrap();
+        let error = crate::backup::save(&server, &backup).map(drop).unwrap_err();
+        assert!(error.to_string().contains("sudo -u '#1234'"), "{error:#}");
+    }
+
+    #[test]
     fn a_worse_backup_replaces_neither_an_unreadable_nor_a_better_incomplete_one() {
         let folder = tempfile::tempdir().unwrap();
         let [server, store, backup, incomplete] =

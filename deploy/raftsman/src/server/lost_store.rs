@@ -25,9 +25,13 @@ fn traces(data_dir: &Path, backup_dir: Option<&Path>) -> Vec<String> {
     found.iter().map(|path| path.display().to_string()).collect()
 }
 
-/// True if a server's data directory has any part of a store. An empty folder for it can be a mount point.
+/// True if a server's data directory has any part of a store. An empty folder for it can be a mount point. A folder that this user
+/// may not read counts, too, so that the store reports that error.
 pub(crate) fn has_store(data_dir: &Path) -> bool {
-    ["identity.json", "wal", "state"].iter().any(|name| data_dir.join("store").join(name).exists())
+    let is_denied = |error: std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
+    ["identity.json", "wal", "state"]
+        .iter()
+        .any(|name| data_dir.join("store").join(name).try_exists().unwrap_or_else(is_denied))
 }
 
 /// Rejects a used data directory in which the start would create an empty cluster.
