@@ -205,8 +205,7 @@ impl IdentityFile {
         if expected == self.identity {
             return Ok(());
         }
-        let path = self.directory.clone();
-        Err(StartError::DataDirOfOther { path, found: self.identity.to_string(), expected: expected.to_string() })
+        Err(StartError::InitialClusterChanged(self.directory.clone()))
     }
 
     /// The logs, by member id, with which this member agreed to bootstrap the cluster.

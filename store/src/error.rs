@@ -21,11 +21,19 @@ pub enum StartError {
     DataDirInUse(PathBuf),
     /// It belongs to another member or cluster.
     #[error(
-        "data directory {} belongs to {found}, not to {expected}; use another --data-dir, or start with the name and \
-         --initial-cluster that it was made with",
+        "data directory {} belongs to {found}, not to {expected}; start with the --name and --initial-cluster that it was made \
+         with",
         .path.display()
     )]
     DataDirOfOther { path: PathBuf, found: String, expected: String },
+    /// The initial members have changed before the cluster began.
+    #[error(
+        "the initial members have changed since {} was created, and this member has no data yet; undo the change; only if no \
+         member has ever served a request, you can instead move that directory away on each one, and start all of them with the same \
+         --initial-cluster; keep the folder pki/ of a server",
+        .0.display()
+    )]
+    InitialClusterChanged(PathBuf),
     /// Written by another version.
     #[error("data directory {} has format {found}, this program knows {known}", .path.display())]
     DataDirFormat { path: PathBuf, found: u32, known: u32 },

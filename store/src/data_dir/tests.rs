@@ -91,7 +91,7 @@ fn a_member_keeps_its_ids_when_the_initial_cluster_changes() {
     config.initial_cluster = ["a", "b"].map(|name| (name.to_owned(), format!("http://{name}:1"))).into();
     let (_lock, file) = claim(&config).unwrap();
     assert_eq!(file.identity(), identity);
-    assert!(matches!(file.check_new(&config), Err(StartError::DataDirOfOther { .. })), "for a new cluster");
+    assert!(matches!(file.check_new(&config), Err(StartError::InitialClusterChanged(_))), "for a new cluster");
 }
 
 #[test]
