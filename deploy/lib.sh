@@ -245,6 +245,15 @@ was_used_by_up() {
     [ -e "$1/up.pid" ] || [ -L "$1/up.binary" ] || [ -e "$1/up.sandbox" ] || grep -qsa '^--- .* deploy/up$' "$1/server.log"
 }
 
+# check_unlocked DATA_DIR: fails if a server or agent runs there (see raftsman/src/stop_containers.rs).
+check_unlocked() {
+    local lock
+    for lock in "$1"/{agent,external-store,store/lock}; do
+        # A killed process keeps its lock until its memory is freed.
+        [ ! -e "$lock" ] || flock --wait 5 "$lock" true || fail "a process that deploy/up has not started uses $1: stop it first"
+    done
+}
+
 # running_server DATA_DIR: prints the process ID of the server that deploy/up started there. False if it does not run; another
 # process may have its ID by now.
 running_server() {

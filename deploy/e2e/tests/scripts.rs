@@ -167,6 +167,28 @@ fn down_removes_no_directory_that_up_has_not_used() -> Result<()> {
 }
 
 #[test]
+fn up_does_not_let_down_remove_the_files_of_others() -> Result<()> {
+    if containers_are_skipped() {
+        return Ok(());
+    }
+    let programs = Programs::new()?;
+    let server = programs.add("raftsman", "exit 1")?;
+    let up = || programs.script("up").env("RAFTSMAN_BINARY", &server).output();
+    fs::create_dir_all(programs.path("data/store"))?;
+    let lock = fs::File::create(programs.path("data/store/lock"))?;
+    lock.lock()?;
+    let beside_other_server = text(&up()?);
+    lock.unlock()?;
+
+    ensure!(text(&up()?).contains("the server has ended"));
+    let output = programs.script("down").arg("--wipe").output()?;
+    ensure!(programs.path("data/store/lock").exists(), "the data was removed");
+    ensure!(!output.status.success() && text(&output).contains("had files before"), "{}", text(&output));
+    ensure!(beside_other_server.contains("stop it first"), "{beside_other_server}");
+    Ok(())
+}
+
+#[test]
 fn an_interrupted_wipe_can_be_repeated() -> Result<()> {
     let programs = Programs::new()?;
     programs.add_data_dir()?;
