@@ -6,7 +6,7 @@ mod objects;
 mod versions;
 
 use crate::backup::SETTINGS_FILE;
-use crate::backup::regular::{ID_FILE, write_id};
+use crate::backup::regular::{EXTENSION, ID_FILE, write_id};
 use crate::config::Settings;
 use crate::files;
 use crate::restore::Staging;
@@ -42,6 +42,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
         "an import creates one server with its own store; further servers join it with `raftsman member add`"
     );
     let data_dir = std::path::absolute(given.data_dir())?;
+    check_no_backups(&data_dir)?;
     let staging = Staging::begin(&data_dir)?;
     let keys = Keys::read(&pki)?;
     let encryption_file = given.encryption_provider_config.as_deref().map(files::read).transpose()?;
@@ -77,7 +78,23 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
     println!("address   {}", std::net::SocketAddr::new(config.advertise_address, config.secure_port));
     println!("services  {}", config.service_cidr);
     println!("issuer    {}", config.access.issuer());
-    println!("stop the old control plane, then start with: raftsman server --config {dir}/{SETTINGS_FILE}");
+    println!(
+        "if a kube-apiserver has run since the snapshot, its writes are missing: stop it, save a new snapshot and import again"
+    );
+    println!("otherwise start with: raftsman server --config {dir}/{SETTINGS_FILE}");
+    Ok(())
+}
+
+/// The new server would count the backups of an earlier cluster as its own, and remove them one by one.
+fn check_no_backups(data_dir: &Path) -> Result<()> {
+    let folder = data_dir.join("backups");
+    let is_backup = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().ends_with(EXTENSION);
+    let has_backups = folder.read_dir().into_iter().flatten().flatten().any(is_backup);
+    ensure!(
+        !has_backups,
+        "{} has backups of another cluster, which the new server would remove: move them away",
+        folder.display()
+    );
     Ok(())
 }
 
@@ -90,4 +107,20 @@ fn create_store(contents: Contents, name: &str, dir: &Path) -> Result<Restored> 
     std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
     let config = store::Config { name: name.to_owned(), ..store::Config::single(dir.join("store")) };
     Ok(store::backup::restore(&archive, &config, Origin::new(&archive, None)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    #[test]
+    fn an_import_does_not_take_over_the_backups_of_another_cluster() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::create_dir(folder.path().join("backups")).unwrap();
+        std::fs::write(folder.path().join("backups/default-20270101T000000Z.backup"), "").unwrap();
+        let flags = ["raftsman", "import", "snapshot", "--pki", "pki", "--data-dir", folder.path().to_str().unwrap()];
+        let crate::Command::Import(arguments) = crate::Arguments::parse_from(flags).command else { panic!() };
+        let error = super::run(*arguments).unwrap_err();
+        assert!(error.to_string().contains("backups of another cluster"), "{error:#}");
+    }
 }
