@@ -2,6 +2,7 @@
 
 use super::stages::Stages;
 use super::{clients, volumes};
+use crate::check::Finding;
 use crate::config::{Config, PodNetwork};
 use crate::network::NodeNetwork;
 use crate::pki::{Pair, Pki};
@@ -26,13 +27,24 @@ const POD_LOGS_DIR: &str = "/var/log/pods";
 /// Logs the requirements of a node that this machine does not meet. If one is essential, the server runs without its node: the
 /// other nodes still need it.
 pub(super) async fn check(mut config: Config) -> Config {
-    if config.node.is_wanted
-        && let Err(error) = crate::check::require(crate::check::node(&config).await)
-    {
+    if !config.node.is_wanted {
+        return config;
+    }
+    let mut findings = crate::check::node(&config).await;
+    findings.extend(check_no_kubelet(&config));
+    if let Err(error) = crate::check::require(findings) {
         tracing::warn!("cannot run containers: {error} (--no-node disables the node)");
         config.node.is_wanted = false;
     }
     config
+}
+
+/// A used port shows a kubelet, whose name and pods the node would take over when that restarts. Only before the first start of the
+/// node: later ones retry until the port is free.
+fn check_no_kubelet(config: &Config) -> Option<Finding> {
+    // An invalid file must end the server, which happens later.
+    config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose().ok()?;
+    (!root(config).exists()).then(|| crate::check::kubelet_port(config, Some(config.bind_address)))
 }
 
 /// Frees space for the writes of a start if pods have filled the disk. The data directory must be claimed.
@@ -234,5 +246,20 @@ mod tests {
             [POD_LOGS_DIR; 2].map(|it| Some(it.into()))
         );
         assert_eq!(["/var/lib/raftsman/second", "/var/lib/raftsman-2", "data"].map(check), [None, None, None]);
+    }
+
+    #[test]
+    fn the_first_start_of_a_node_needs_the_port_of_the_kubelet() {
+        let folder = tempfile::tempdir().unwrap();
+        let kubelet = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut config = crate::server::tests::config(folder.path());
+        config.node.port = kubelet.local_addr().unwrap().port();
+        let passes = |config: &Config| crate::check::require(Vec::from_iter(check_no_kubelet(config))).is_ok();
+        assert!(!passes(&config));
+        let mut invalid = config.clone();
+        invalid.node.kubelet_config = Some(folder.path().join("missing"));
+        assert!(passes(&invalid), "the server would run without its node");
+        std::fs::create_dir(root(&config)).unwrap();
+        assert!(passes(&config));
     }
 }
