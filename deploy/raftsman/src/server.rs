@@ -236,7 +236,18 @@ fn save_settings(config: &Config, has_encryption_keys: bool) -> Result<()> {
     let named = config.encryption.file.as_ref().filter(|_| has_encryption_keys);
     let named = named.map(|file| format!("{}{file:?}\n", encryption::NAMED_FILE_NOTE)).unwrap_or_default();
     let text = format!("{note}{named}{}", config.settings_toml);
-    files::write_private(&config.data_dir.join(backup::SETTINGS_FILE), text.as_bytes())
+    let file = config.data_dir.join(backup::SETTINGS_FILE);
+    keep_previous_settings(&file, &text)?;
+    files::write_private(&file, text.as_bytes())
+}
+
+/// After an import or a restore, `file` has the only copy of the cluster's settings, and this start may lack them by mistake.
+fn keep_previous_settings(file: &Path, new: &str) -> Result<()> {
+    let values = |text: &str| text.parse::<toml::Table>().ok();
+    let Some(old) = files::read(file).ok().filter(|old| values(old) != values(new)) else { return Ok(()) };
+    let previous = file.with_added_extension("previous");
+    tracing::info!(path = %previous.display(), "the settings differ from the saved ones, which are kept");
+    files::write_private(&previous, old.as_bytes())
 }
 
 fn store_config(config: &Config, pki: &Pki) -> store::Config {

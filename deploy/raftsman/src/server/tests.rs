@@ -283,3 +283,14 @@ fn no_empty_cluster_begins_beside_pods_backups_or_a_standalone_store() {
     });
     assert_eq!(is_rejected, [true, true, true, true, true, false, false]);
 }
+
+#[test]
+fn a_start_with_other_settings_keeps_the_saved_ones() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let imported = "service-account-issuer = 'https://old.example'";
+    std::fs::write(folder.path().join("settings.toml"), imported).expect("a file");
+    for has_encryption_keys in [false, true] {
+        super::save_settings(&config(folder.path()), has_encryption_keys).expect("saved settings");
+    }
+    assert_eq!(std::fs::read_to_string(folder.path().join("settings.toml.previous")).expect("a copy"), imported);
+}
