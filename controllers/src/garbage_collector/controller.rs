@@ -72,8 +72,8 @@ pub(super) struct Collector {
     pub(super) kinds: Kinds,
     /// Owners that do not exist on the server. Since uids are never reused, they never will.
     absent: Mutex<HashSet<Identity>>,
-    /// Uids of owners whose deletion a watch has shown.
-    deleted: Mutex<HashSet<String>>,
+    /// By uid, the namespaces of owners whose deletion a watch has shown; empty for cluster-scoped ones.
+    deleted: Mutex<HashMap<String, String>>,
     /// Notified when a CustomResourceDefinition has changed.
     kinds_changed: Notify,
     /// True while objects have left the graph and the watch of their new version has not been added.
@@ -176,19 +176,19 @@ impl Collector {
             }
             match is_deleted {
                 false => collector.observe(&resource.api_version, &resource.kind, meta),
-                true => collector.observe_deletion(uid(meta)),
+                true => collector.observe_deletion(uid(meta), meta.namespace.as_deref().unwrap_or_default()),
             }
         }
     }
 
-    pub(super) fn observe_deletion(&self, uid: &str) {
+    pub(super) fn observe_deletion(&self, uid: &str, namespace: &str) {
         let is_owner = self.graph.lock().dependents(uid).next().is_some();
         if is_owner {
             let mut deleted = self.deleted.lock();
             if deleted.len() >= DELETED_MAX {
                 deleted.clear();
             }
-            deleted.insert(uid.to_owned());
+            deleted.insert(uid.to_owned(), namespace.to_owned());
         }
         self.forget(uid);
     }
@@ -298,7 +298,7 @@ impl Collector {
     }
 
     /// Removes the references to the owner from its dependents. Objects in other namespaces are skipped, because their users could
-    /// make the patch fail forever. Cluster-scoped ones are not: they could be collected when the owner's kind is deleted.
+    /// make the patch fail forever. Cluster-scoped ones are not: only administrators can change those.
     async fn orphan_dependents(&self, owner: &Node) -> Result<(), Error> {
         let own = owner.identity.uid.as_str();
         let mut dependents: Vec<Identity> = self
@@ -346,7 +346,12 @@ impl Collector {
             }
         }
         let unserved = || {
-            if self.deleted.lock().contains(&reference.uid) { Found::Owner(Owner::Absent) } else { Found::UnknownKind }
+            let could_own = |namespace: &String| namespace.is_empty() || *namespace == dependent.namespace;
+            if self.deleted.lock().get(&reference.uid).is_some_and(could_own) {
+                Found::Owner(Owner::Absent)
+            } else {
+                Found::UnknownKind
+            }
         };
         let Some(is_namespaced) = self.kinds.is_namespaced(&reference.api_version, &reference.kind) else {
             return Ok(unserved());

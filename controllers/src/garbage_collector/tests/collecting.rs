@@ -307,7 +307,7 @@ async fn an_owner_whose_kind_is_gone_counts_as_deleted_only_if_its_deletion_was_
     let hat = |name: &str| json!({"apiVersion": "example.com/v1", "kind": "Hat", "name": name, "uid": name});
     let mut cluster = Cluster::new([object("a", &[hat("deleted")], &[]), object("b", &[hat("unserved")], &[])]);
     cluster.watch();
-    cluster.collector.observe_deletion("deleted");
+    cluster.collector.observe_deletion("deleted", "a");
     cluster.collector.forget("unserved");
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), ["b"]);
@@ -424,4 +424,18 @@ async fn the_kind_of_an_owner_can_be_in_lower_case() {
     ]);
     cluster.run_until_idle().await;
     assert_eq!(cluster.remaining(), ["alive", "kept", "unknown"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_owner_of_an_unserved_kind_takes_no_cluster_scoped_object_with_it() {
+    for (namespace, remaining) in [("a", 1), ("", 0)] {
+        let mut cluster = Cluster::new([]);
+        let hat = json!({"apiVersion": "example.com/v1", "kind": "Hat", "name": "hat", "uid": "hat"});
+        let metadata = json!({"name": "n", "uid": "n", "ownerReferences": [hat]});
+        cluster.server.put("/api/v1/nodes/n", json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
+        cluster.watch();
+        cluster.collector.observe_deletion("hat", namespace);
+        cluster.run_until_idle().await;
+        assert_eq!(cluster.remaining().len(), remaining, "{namespace:?}");
+    }
 }
