@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tower::{BoxError, service_fn};
 
+const UNSERVED: &str = "the server could not find the requested resource";
+
 /// The server. Clones are cheap and share the objects.
 #[derive(Clone, Debug, Default)]
 pub struct Server {
@@ -66,6 +68,11 @@ impl Server {
         self.state.lock().failure = status.map(|code| (code, r#"admission webhook "test" denied the request"#));
     }
 
+    /// Responds to every request as for a kind that is switched off.
+    pub fn serve_no_kinds(&self) {
+        self.state.lock().failure = Some((404, UNSERVED));
+    }
+
     /// The requests since the last call, such as `DELETE /api/v1/namespaces/a/pods/p`.
     pub fn requests(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().log)
@@ -110,8 +117,9 @@ fn is_collection(path: &str) -> bool {
     parts.len().saturating_sub(prefix) % 2 == 1
 }
 
-fn status(code: u16, reason: &str) -> Value {
-    json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": reason})
+fn status(code: u16, message: &str) -> Value {
+    let reason = if message == UNSERVED { "NotFound" } else { message };
+    json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "reason": reason, "message": message})
 }
 
 impl State {

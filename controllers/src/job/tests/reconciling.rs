@@ -160,3 +160,14 @@ async fn a_job_is_queued_at_its_deadline_also_if_a_request_fails() {
         assert_eq!(next.ok(), Some(key()));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_keeps_its_finalizer_while_jobs_are_switched_off() {
+    let server = Server::default();
+    server.serve_no_kinds();
+    let context = testing::context(&server.client());
+    context.informers.pods.apply(testing::typed(pod("Succeeded", &["batch.kubernetes.io/job-tracking"])));
+    let outcome = Controller::new(&context).orphans.reconcile(Key::new("a", "p")).await;
+    assert_eq!(server.requests(), [format!("GET {JOB}")]);
+    assert!(outcome.is_err(), "the pod is not checked again");
+}
