@@ -180,6 +180,12 @@ impl<K: Cached> Informer<K> {
         self.is_synced() && !self.shared.needs_list.load(Ordering::SeqCst)
     }
 
+    /// False if the informer counts as synced only because the server does not serve the kind. Objects may still be stored then. Check
+    /// this before you read the index.
+    pub fn is_served(&self) -> bool {
+        !self.shared.is_unserved.load(Ordering::SeqCst)
+    }
+
     /// True while the handlers get the changes at the end of a full list. The index already has all of them, but a state that a
     /// handler keeps has only some. This ends before the handlers of [`Self::on_list`] are called.
     pub fn is_listing(&self) -> bool {
@@ -231,6 +237,8 @@ struct Shared<K> {
     is_listing: AtomicBool,
     /// See [`Informer::is_current`].
     needs_list: AtomicBool,
+    /// See [`Informer::is_served`].
+    is_unserved: AtomicBool,
 }
 
 impl<K> Default for Shared<K> {
@@ -242,6 +250,7 @@ impl<K> Default for Shared<K> {
             listed_for: Sender::new(0),
             is_listing: AtomicBool::new(false),
             needs_list: AtomicBool::new(false),
+            is_unserved: AtomicBool::new(false),
         }
     }
 }
@@ -273,6 +282,7 @@ impl<K: Cached> Shared<K> {
         self.is_listing.store(true, Ordering::SeqCst);
         self.index.replace(&list.changed, &list.keys).into_iter().for_each(|delta| report(&handlers, delta));
         self.set_needs_list(false);
+        self.is_unserved.store(false, Ordering::SeqCst);
         self.advance(seen);
         self.listed_for.send_replace(term_number);
         self.is_listing.store(false, Ordering::SeqCst);

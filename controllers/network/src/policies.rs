@@ -156,7 +156,13 @@ impl Controller {
         let names = part_names(&key);
         // Read before the policy, which then has all changes before this position.
         let position = self.backlog.lock().position();
+        let is_served = self.policies.is_served();
         let Some(policy) = self.policies.index().get(&key) else {
+            if !is_served {
+                // The first list queues the key again.
+                tracing::warn!(%key, "NetworkPolicies are switched off; the last resolved form of this one stays in force");
+                return Ok(Next::Wait);
+            }
             // While the handlers get the changes of a list, the backlog does not have all of them yet.
             if self.policies.is_listing() || !self.backlog.lock().may_delete(&key) {
                 return Ok(Next::After(BATCH_DELAY));

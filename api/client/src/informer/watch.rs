@@ -97,6 +97,8 @@ impl<K: Cached> Watch<K> {
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
                 // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
                 tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
+                // With a position, the index still has the objects, and the watch resumes without a list.
+                self.shared.is_unserved.store(position.is_none(), std::sync::atomic::Ordering::SeqCst);
                 let seen = self.shared.seen.borrow().unwrap_or(0);
                 self.shared.advance(Some(seen));
                 self.shared.listed_for.send_replace(term_number);

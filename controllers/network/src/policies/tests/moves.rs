@@ -2,9 +2,9 @@
 
 use super::{add_full_node, controller, write_config_map};
 use crate::policies::Controller;
-use api_client::Key;
 use api_client::isolation::{NAMESPACE, Policy};
 use api_client::testing::Server;
+use api_client::{Informer, Key};
 use serde_json::{Value, from_value, json};
 use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
@@ -119,4 +119,25 @@ async fn later_changes_of_other_policies_do_not_keep_a_deleted_one() {
     change_busy(2);
     Arc::clone(&controller).reconcile(deleted).await.unwrap();
     assert!(server.writes().iter().any(|write| write.starts_with("DELETE")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_config_map_of_a_policy_stays_while_its_kind_is_switched_off() {
+    let (server, without_policies, key) = (Server::default(), Server::default(), Key::new("a", "p"));
+    write_config_map(
+        &controller(&server),
+        &server,
+        key.clone(),
+        json!({"podSelector": {}, "policyTypes": ["Ingress"]}),
+    )
+    .await;
+
+    without_policies.serve_no_kinds();
+    let (term, mut restarted) = (daemon::Supervisor::new(), controller(&server));
+    let policies = Informer::start(kube::Api::all(without_policies.client()), Default::default(), &term);
+    policies.synced().await;
+    Arc::get_mut(&mut restarted).unwrap().policies = policies;
+    update_informer(&restarted, &server);
+    restarted.reconcile(key).await.unwrap();
+    assert!(!server.writes().iter().any(|write| write.starts_with("DELETE")));
 }
