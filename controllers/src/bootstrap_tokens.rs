@@ -125,7 +125,7 @@ enum Expiration {
 fn expiration(secret: &Secret) -> Expiration {
     match text(secret, "expiration") {
         text if text.is_empty() => Expiration::Never,
-        text => text.parse().map_or(Expiration::Unreadable, Expiration::At),
+        text => api_machinery::time::parse_clamped(&text).map_or(Expiration::Unreadable, Expiration::At),
     }
 }
 
@@ -165,5 +165,11 @@ mod tests {
             let data = signed(&info, [secret(&[changes])].iter(), now).expect("changed");
             assert_eq!(data.len(), 1, "{changes:?}");
         }
+    }
+
+    #[test]
+    fn a_token_can_expire_in_the_last_second_of_the_year_9999() {
+        let expiration = expiration(&secret(&[("expiration", "9999-12-31T23:59:59Z")]));
+        assert!(matches!(expiration, Expiration::At(end) if end == Timestamp::MAX));
     }
 }

@@ -59,7 +59,7 @@ fn user_of(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Result<Use
         return Err("the Secret has another token");
     }
     let expiration = data("expiration");
-    if !expiration.is_empty() && time::parse(&expiration).is_none_or(|end| end <= now) {
+    if !expiration.is_empty() && time::parse_clamped(&expiration).is_none_or(|end| end <= now) {
         return Err("it has expired");
     }
     if data("usage-bootstrap-authentication") != "true" {
@@ -120,6 +120,10 @@ mod tests {
             (&[("auth-extra-groups", "system:masters")], Err("a group is invalid")),
             (&[("expiration", "2026-01-01T00:00:00Z")], Err("it has expired")),
             (&[("expiration", "soon")], Err("it has expired")),
+            (
+                &[("expiration", "9999-12-31T23:59:59Z"), ("usage-bootstrap-authentication", "")],
+                Err("it is not for authentication"),
+            ),
             (&[("usage-bootstrap-authentication", "false")], Err("it is not for authentication")),
             (&[("token-secret", "0123456789abcdee")], Err("the Secret has another token")),
             (&[("token-id", "abcdee")], Err("the Secret has another token")),
