@@ -32,6 +32,15 @@ pub(crate) fn is_unserved(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.code == 404 && messages.iter().any(|text| status.message.starts_with(text)))
 }
 
+/// Turns the read of an object that does not exist into `None`. A kind that is switched off stays an error: its objects may be stored.
+pub(crate) fn none_if_absent<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(error) if is_unserved(&error) => Err(error),
+        Err(Error::Api(status)) if status.code == 404 => Ok(None),
+        read => api_client::errors::none_if_invalid_name(read.map(Some)),
+    }
+}
+
 /// Returns all kinds in all versions, without subresources.
 pub(crate) async fn kinds(client: &Client) -> Result<Vec<Kind>, Error> {
     Ok(kinds_and_gaps(client).await?.0)

@@ -213,6 +213,11 @@ impl<K: Cached> Informer<K> {
         self.shared.set_needs_list(true);
     }
 
+    /// Makes [`Self::is_served`] false until the next list, for tests.
+    pub fn switch_off(&self) {
+        self.shared.is_unserved.store(true, Ordering::SeqCst);
+    }
+
     /// Makes [`Self::is_listing`] true until [`Self::end_list`], for tests.
     pub fn begin_list(&self) {
         self.shared.is_listing.store(true, Ordering::SeqCst);

@@ -12,7 +12,7 @@ mod writer;
 use crate::Context;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
-use api_client::{Index, Informer, Key, Queue, slices};
+use api_client::{Informer, Key, Queue, slices};
 use host_ports::{HostPortPods, Occupied};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -38,7 +38,7 @@ pub struct Options {
     /// TCP and UDP ports of the nodes that no load balancer gets.
     pub reserved_ports: Vec<u16>,
     /// Selects the Ingresses that the servers serve.
-    pub is_served: fn(&Ingress, &Index<IngressClass>) -> bool,
+    pub is_served: fn(&Ingress, &Informer<IngressClass>) -> bool,
     /// Reserved as long as there are such Ingresses.
     pub ingress_ports: [u16; 2],
     /// The address that moves between the servers.
@@ -128,7 +128,7 @@ impl Controller {
         let nodes = Nodes::new(&nodes.index().list());
         let servers = nodes.of_servers(&slices::of_service(slices.index(), &api_service()), options.virtual_address);
         let mut ingresses = ingresses.index().list();
-        ingresses.retain(|ingress| (options.is_served)(ingress, classes.index()));
+        ingresses.retain(|ingress| (options.is_served)(ingress, classes));
         let outdated = ingresses.iter().filter(|ingress| {
             let current = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_deref());
             current.unwrap_or_default() != servers

@@ -159,7 +159,6 @@ impl Controller {
         let is_served = self.policies.is_served();
         let Some(policy) = self.policies.index().get(&key) else {
             if !is_served {
-                // The first list queues the key again.
                 tracing::warn!(%key, "NetworkPolicies are switched off; the last resolved form of this one stays in force");
                 return Ok(Next::Wait);
             }

@@ -3,8 +3,9 @@
 use super::plan::{self, Observed, Plan, Start};
 use super::schedule;
 use crate::Context;
+use crate::discover::none_if_absent;
 use crate::objects::{controller_of, error_message, is_namespace_terminating, name, uid};
-use api_client::errors::{is_denied_by_webhook, none_if_invalid_name};
+use api_client::errors::is_denied_by_webhook;
 use api_client::events::Level;
 use api_client::worker::{self, Next};
 use api_client::{Delta, Key, Queue, Recorder, Writes};
@@ -133,7 +134,7 @@ impl Controller {
             if known.contains(uid.as_str()) {
                 continue;
             }
-            let live = none_if_invalid_name(api.get_metadata_opt(name).await)?;
+            let live = none_if_absent(api.get_metadata(name).await)?;
             if live.is_none_or(|job| job.metadata.uid.as_ref() != Some(uid)) {
                 missing.insert(uid.clone());
             }

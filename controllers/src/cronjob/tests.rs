@@ -298,3 +298,14 @@ async fn a_job_whose_deletion_a_webhook_denies_with_404_is_not_replaced() {
     let next = Controller::new(&context).reconcile(Key::new("a", "c"), "2026-01-01T11:01:00Z".parse().unwrap()).await;
     assert_eq!((next.is_err(), server.writes()), (true, vec![format!("DELETE {JOBS}/old")]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_active_job_stays_in_the_status_while_jobs_are_switched_off() {
+    let server = Server::default();
+    server.serve_no_kinds();
+    let context = testing::context(&server.client());
+    context.informers.cron_jobs.apply(testing::typed(cron_job(&json!({}), "10:00", &["old"])));
+    let outcome =
+        Controller::new(&context).reconcile(Key::new("a", "c"), "2026-01-01T10:01:00Z".parse().unwrap()).await;
+    assert_eq!((server.requests(), outcome.is_err()), (vec![format!("GET {JOBS}/old")], true));
+}

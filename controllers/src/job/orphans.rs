@@ -2,11 +2,10 @@
 
 use super::controller::is_own;
 use super::observed::{TRACKING, end_of, has_finalizer};
-use crate::discover::is_unserved;
+use crate::discover::none_if_absent;
 use crate::objects::{controller_of, ignore_gone_or_changed, name, uid};
 use crate::pods::without_finalizer;
 use crate::{Context, Informers};
-use api_client::errors::none_if_invalid_name;
 use api_client::worker::{self, Next};
 use api_client::{Key, Queue};
 use daemon::Supervisor;
@@ -71,12 +70,7 @@ impl Orphans {
         if let Some(owner) = controller_of(&pod.metadata) {
             // The informer may not show a new Job yet.
             let jobs: Api<Job> = Api::namespaced(self.client.clone(), &key.namespace);
-            let live = match jobs.get(&owner.name).await {
-                // The Job can still be stored while its kind is switched off.
-                Err(error) if is_unserved(&error) => return Err(error),
-                Err(kube::Error::Api(status)) if status.code == 404 => None,
-                read => none_if_invalid_name(read.map(Some))?.filter(|job| uid(&job.metadata) == owner.uid),
-            };
+            let live = none_if_absent(jobs.get(&owner.name).await)?.filter(|job| uid(&job.metadata) == owner.uid);
             if live.is_some_and(|job| !is_own(&job) || end_of(&job).is_none()) {
                 return Ok(Next::Wait);
             }

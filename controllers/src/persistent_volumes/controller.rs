@@ -136,6 +136,11 @@ impl Controller {
 
     async fn reconcile_claim(&self, claim: &Arc<PersistentVolumeClaim>) -> Result<(), kube::Error> {
         let informers = &self.context.informers;
+        let needs_class = volumes::volume_name(claim).is_empty() && !volumes::class_of_claim(claim).is_empty();
+        if needs_class && !informers.storage_classes.is_served() {
+            // The class may require a wait for the first pod, and a binding cannot be undone.
+            return Ok(());
+        }
         let named = informers.volumes.index().get(&Key::new("", volumes::volume_name(claim)));
         let class = informers.storage_classes.index().get(&Key::new("", volumes::class_of_claim(claim)));
         let (all, default) = match volumes::volume_name(claim) {

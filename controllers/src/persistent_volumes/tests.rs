@@ -431,3 +431,14 @@ async fn a_failed_write_is_repeated_soon_after_a_long_outage() {
     tokio::time::sleep(Duration::from_secs(16)).await;
     assert!(!server.writes().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_with_a_class_is_not_bound_while_classes_are_switched_off() {
+    let server = Server::with([(CLAIM, claim(json!({}), json!({}))), (VOLUME, volume(json!({}), json!({})))]);
+    let context = testing::context(&server.client());
+    context.informers.claims.apply(testing::typed(server.get(CLAIM).unwrap()));
+    context.informers.volumes.apply(testing::typed(server.get(VOLUME).unwrap()));
+    context.informers.storage_classes.switch_off();
+    Controller::new(&context).reconcile(Key::new("a", "data")).await.unwrap();
+    assert_eq!(server.writes(), [""; 0]);
+}

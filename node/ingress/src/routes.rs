@@ -1,6 +1,6 @@
 //! Finds the Service for a host and path, and the Secret for a host. Pure. In a conflict the oldest Ingress wins.
 
-use api_client::{Index, Key};
+use api_client::{Informer, Key};
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, ServiceBackendPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use percent_encoding::percent_decode_str;
@@ -21,7 +21,9 @@ const NAMESPACE_ENTRIES_MAX: usize = 100_000;
 const ENTRY_PATH_BYTES_MAX: usize = 128;
 
 /// True if the Ingress has one of this proxy's classes, or none while no other controller is the default.
-pub fn is_served(ingress: &Ingress, classes: &Index<IngressClass>) -> bool {
+pub fn is_served(ingress: &Ingress, classes: &Informer<IngressClass>) -> bool {
+    // If the kind is switched off, the default is unknown.
+    let (are_known, classes) = (classes.is_served(), classes.index());
     let is_ours =
         |class: &IngressClass| class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER);
     let is_default = |class: &IngressClass| {
@@ -30,7 +32,7 @@ pub fn is_served(ingress: &Ingress, classes: &Index<IngressClass>) -> bool {
     let named = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     match named.or(annotation(&ingress.metadata, "kubernetes.io/ingress.class")) {
         Some(name) => classes.get(&Key::new("", name)).map_or(name == CLASS, |class| is_ours(&class)),
-        None => classes.list().iter().all(|class| !is_default(class) || is_ours(class)),
+        None => are_known && classes.list().iter().all(|class| !is_default(class) || is_ours(class)),
     }
 }
 

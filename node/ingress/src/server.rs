@@ -109,7 +109,7 @@ async fn follow(informers: Informers, options: Options, supervisor: Supervisor) 
 /// Rebuilds all routes and loads new keys, which can take long. Returns true if there is an Ingress to serve.
 fn update_routes(informers: &Informers, certificates: &Certificates, forwarder: &Forwarder) -> bool {
     let mut served = informers.ingresses.index().list();
-    served.retain(|ingress| is_served(ingress, informers.classes.index()));
+    served.retain(|ingress| is_served(ingress, &informers.classes));
     let (is_needed, routes) = (!served.is_empty(), Routes::new(served));
     certificates.update(&routes.secrets, informers.secrets.index());
     // Freed after the lock is released, because requests wait for it.

@@ -173,7 +173,7 @@ fn a_long_path_counts_as_several_entries() {
 #[test]
 fn ingresses_of_other_controllers_are_left_alone() {
     let classes = Informer::detached();
-    let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), classes.index());
+    let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), &classes);
     let names = [None, Some("raftsman"), Some("mine"), Some("nginx")];
     assert_eq!(names.map(served), [true, true, false, false]);
     for (name, controller) in [("mine", "raftsman.io/ingress"), ("nginx", "k8s.io/ingress-nginx")] {
@@ -181,6 +181,14 @@ fn ingresses_of_other_controllers_are_left_alone() {
         classes.apply(from_value(json!({"metadata": metadata, "spec": {"controller": controller}})).unwrap());
     }
     assert_eq!(names.map(served), [false, true, true, false]);
+}
+
+#[test]
+fn an_ingress_needs_the_built_in_class_while_classes_are_switched_off() {
+    let classes = Informer::detached();
+    classes.switch_off();
+    let served = |class| is_served(&from_value(json!({"spec": {"ingressClassName": class}})).unwrap(), &classes);
+    assert_eq!([None, Some("raftsman")].map(served), [false, true]);
 }
 
 #[test]
