@@ -118,8 +118,8 @@ pub(crate) fn warn_if_keys_are_lacking(archive: &Archive) {
     }
 }
 
-/// Writes a backup of a running or stopped server, and opens it. If `file` has a better backup, the new one is saved as
-/// `FILE.incomplete`, and the result is an error.
+/// Writes a backup of a running or stopped server, and opens it. If `file` has a better backup or one of another cluster, the new
+/// one is saved as `FILE.incomplete`, and the result is an error.
 pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     if data_dir.join(crate::server::etcd::FOLDER).exists() {
         bail!("the state of this server is in etcd (--etcd-servers), and not in {}", data_dir.display());
@@ -138,10 +138,10 @@ pub(crate) fn save(data_dir: &Path, file: &Path) -> Result<Archive> {
     }
     // Verify the file on disk, not the stream.
     let archive = Archive::open(target.part()).context("the backup that was written cannot be used")?;
-    if let Err(error) = check_not_worse(&archive, file) {
+    if let Err(error) = check_may_replace(&archive, file) {
         let mut other = file.with_added_extension("incomplete");
         // Opening a FIFO, which another user can create in a shared folder, would block.
-        if other.is_file() && check_not_worse(&archive, &other).is_err() {
+        if other.is_file() && check_may_replace(&archive, &other).is_err() {
             other.add_extension("incomplete");
         }
         target.commit_as(other.clone())?;
@@ -162,7 +162,7 @@ fn server_of_store(directory: &Path) -> Option<PathBuf> {
 
 /// Fails if the new backup has a defect, and the one in `file` either lacks it or cannot be read. A damaged file may be replaced.
 /// Also fails if the two are of different clusters.
-pub(crate) fn check_not_worse(new: &Archive, file: &Path) -> Result<()> {
+pub(crate) fn check_may_replace(new: &Archive, file: &Path) -> Result<()> {
     check_same_cluster(new, file)?;
     // The alarm has a check of its own, so that a backup that may be wrong does not replace one that is only unconfirmed.
     for check in [check_no_alarm, check_complete, check_is_of_server, check_keys, attached::check_secrets] {
@@ -197,14 +197,10 @@ fn check_same_cluster(new: &Archive, file: &Path) -> Result<()> {
 
 /// A backup of a data directory that no process uses.
 fn save_stopped(data_dir: &Path, target: Target) -> Result<Target> {
-    // Opening the store writes files.
-    crate::data_dir::check_written_by_owner(data_dir)?;
-    crate::restore::finish(data_dir)?;
-    let nested = data_dir.join("store");
-    let store_dir = if nested.is_dir() { nested.as_path() } else { data_dir };
+    let store_dir = crate::data_dir::prepare_stopped_store(data_dir)?;
     let files = attached::collect(data_dir)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (target, _) = runtime.block_on(store::backup::save_stopped(store_dir, files, |_| Ok(target)))?;
+    let (target, _) = runtime.block_on(store::backup::save_stopped(&store_dir, files, |_| Ok(target)))?;
     Ok(target)
 }
 

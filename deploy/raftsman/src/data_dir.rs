@@ -25,6 +25,14 @@ pub(crate) fn resolve_or(flag: Option<&Path>, default: impl FnOnce() -> PathBuf)
     Ok(data_dir)
 }
 
+/// Returns the folder of the store, for a command that opens it while no server runs. Opening it writes files.
+pub(crate) fn prepare_stopped_store(data_dir: &Path) -> Result<PathBuf> {
+    check_written_by_owner(data_dir)?;
+    crate::restore::finish(data_dir)?;
+    let nested = data_dir.join("store");
+    Ok(if nested.is_dir() { nested } else { data_dir.to_owned() })
+}
+
 /// Fails if root would write to the directory of a server or store that runs as another user, who could not read the new files.
 pub(crate) fn check_written_by_owner(data_dir: &Path) -> Result<()> {
     // The directory itself can belong to the user who started the server with sudo.

@@ -183,10 +183,7 @@ impl Common {
     /// Works on the files of a stopped server or store.
     fn reset(&self, force: bool) -> Result<()> {
         let data_dir = crate::data_dir::resolve(self.data_dir.as_deref())?;
-        crate::data_dir::check_written_by_owner(&data_dir)?;
-        crate::restore::finish(&data_dir)?;
-        let nested = data_dir.join("store");
-        let store_dir = if nested.is_dir() { nested } else { data_dir.clone() };
+        let store_dir = crate::data_dir::prepare_stopped_store(&data_dir)?;
         let runtime = crate::runtimes::one()?;
         if !force {
             runtime.block_on(check_quorum_is_lost(&data_dir, &store_dir))?;

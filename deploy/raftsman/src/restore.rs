@@ -276,7 +276,7 @@ mod tests {
         let (worse, unreadable) = (folder.path().join("worse"), folder.path().join("link"));
         std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
         let worse = crate::backup::save(&store, &worse).unwrap();
-        let is_kept = crate::backup::check_not_worse(&worse, &unreadable).is_err();
+        let is_kept = crate::backup::check_may_replace(&worse, &unreadable).is_err();
         assert_eq!((is_kept, std::fs::read(&incomplete).unwrap() == better), (true, true));
     }
 

@@ -246,7 +246,7 @@ fn keep_previous_settings(file: &Path, new: &str) -> Result<()> {
     let values = |text: &str| text.parse::<toml::Table>().ok();
     let Some(old) = files::read(file).ok().filter(|old| values(old) != values(new)) else { return Ok(()) };
     let previous = file.with_added_extension("previous");
-    tracing::info!(path = %previous.display(), "the settings differ from the saved ones, which are kept");
+    tracing::info!(path = %previous.display(), "the settings have changed; saving a copy of the previous ones");
     files::write_private(&previous, old.as_bytes())
 }
 

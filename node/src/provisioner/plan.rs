@@ -102,7 +102,7 @@ pub(super) fn removal(volume: &PersistentVolume) -> Removal {
         volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).is_some_and(|claim| claim.uid.is_some());
     let is_held = volume.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER);
     match (policy, phase) {
-        // A user has removed the finalizer to keep the data.
+        // Without the finalizer, the folder stays: a user has removed it, or the volume was created with `Retain`.
         _ if is_deleted && !is_held => Removal::Keep,
         (Some("Delete"), Some("Released" | "Failed")) if had_claim => Removal::Delete,
         // The controller does not select a deleted volume, and a waiting claim needs the name for a new one.

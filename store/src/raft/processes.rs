@@ -30,8 +30,8 @@ pub(super) struct Candidate {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unconfirmed {
     #[error(
-        "the candidate does not respond at its peer URLs ({0}): check the network, and that it is not a copy of that member or was \
-         moved"
+        "the candidate does not respond at its peer URLs ({0}): the network may block them, the member may have moved, or the \
+         candidate may be a copy"
     )]
     Unreachable(String),
     #[error(

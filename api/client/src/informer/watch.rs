@@ -95,7 +95,7 @@ impl<K: Cached> Watch<K> {
             }
             let duration_min = if outcome.is_ok() { REGULAR_MIN } else { RETRY_MAX };
             if matches!(&outcome, Err(Error::Api(status)) if status.code == 404) {
-                // A kind that is switched off has no objects. Components that also use other kinds must not wait for it.
+                // A kind that is switched off counts as synced, so that components that also use other kinds do not wait for it.
                 tracing::debug!(kind = std::any::type_name::<K>(), "the server does not serve the kind");
                 // With a position, the index still has the objects, and the watch resumes without a list.
                 self.shared.is_unserved.store(position.is_none(), std::sync::atomic::Ordering::SeqCst);

@@ -85,6 +85,12 @@ pub(crate) fn start(config: &Config, source: Source, backups: Backups, superviso
     Ok(())
 }
 
+/// The backups of all servers in a folder; none if it cannot be read.
+pub(crate) fn files_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(EXTENSION)).map(|entry| entry.path())
+}
+
 /// Time until the next backup: at most the interval, also if the clock was set back.
 fn until_due(newest: Timestamp, now: Timestamp, interval: Duration) -> Duration {
     let age = Duration::from_secs(u64::try_from(now.as_second() - newest.as_second()).unwrap_or(0));

@@ -6,7 +6,7 @@ mod objects;
 mod versions;
 
 use crate::backup::SETTINGS_FILE;
-use crate::backup::regular::{EXTENSION, ID_FILE, write_id};
+use crate::backup::regular::{ID_FILE, files_in, write_id};
 use crate::config::Settings;
 use crate::files;
 use crate::restore::Staging;
@@ -88,8 +88,7 @@ pub(crate) fn run(Arguments { snapshot, pki, skip, skip_key, settings: given }: 
 /// The new server would count the backups of an earlier cluster as its own, and remove them one by one.
 fn check_no_backups(data_dir: &Path) -> Result<()> {
     let folder = data_dir.join("backups");
-    let is_backup = |entry: std::fs::DirEntry| entry.file_name().to_string_lossy().ends_with(EXTENSION);
-    let has_backups = folder.read_dir().into_iter().flatten().flatten().any(is_backup);
+    let has_backups = files_in(&folder).next().is_some();
     ensure!(
         !has_backups,
         "{} has backups of another cluster, which the new server would remove: move them away",

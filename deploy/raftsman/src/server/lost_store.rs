@@ -1,6 +1,6 @@
 //! Keeps a server that has lost its store from beginning an empty cluster, which would remove all pods and, in time, all backups.
 
-use crate::backup::regular::{EXTENSION, ID_FILE};
+use crate::backup::regular::{ID_FILE, files_in};
 use crate::config::Config;
 use crate::{join, kubeconfig};
 use anyhow::{Result, anyhow, ensure};
@@ -18,10 +18,7 @@ fn traces(data_dir: &Path, backup_dir: Option<&Path>) -> Vec<String> {
     let mut found: Vec<PathBuf> = files.chain(folders.into_iter().filter(has_entries)).collect();
     // Inside the data directory, the names of backups have no ID. A folder that the operator has chosen can also have other files.
     let inside = backup_dir.filter(|dir| dir.starts_with(data_dir) && found.iter().all(|path| path != dir));
-    let entries = inside.and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
-    found.extend(
-        entries.filter(|entry| entry.file_name().to_string_lossy().ends_with(EXTENSION)).map(|entry| entry.path()),
-    );
+    found.extend(inside.into_iter().flat_map(files_in));
     found.iter().map(|path| path.display().to_string()).collect()
 }
 

@@ -39,8 +39,8 @@ pub(super) async fn check(mut config: Config) -> Config {
     config
 }
 
-/// A used port shows a kubelet, whose name and pods the node would take over when that restarts. Only before the first start of the
-/// node: later ones retry until the port is free.
+/// Checks that the node's port is free before its first start. A kubelet may hold it, and the node would take over the kubelet's name and
+/// pods when the kubelet restarts. Later starts retry until the port is free.
 fn check_no_kubelet(config: &Config) -> Option<Finding> {
     // An invalid file must end the server, which happens later.
     config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose().ok()?;
