@@ -186,7 +186,8 @@ fn check_same_cluster(new: &Archive, file: &Path) -> Result<()> {
     let key = |archive: &Archive| Some(archive.files().ok()?.into_iter().find(|file| file.name == name)?.content);
     // A truncated key is a defect of its backup, and no sign of another cluster.
     let whole_key = |archive: &Archive| key(archive).filter(|key| String::from_utf8_lossy(key).contains("-----END "));
-    let Some(new_key) = whole_key(new) else { return Ok(()) };
+    // Opening a FIFO would block.
+    let Some(new_key) = whole_key(new).filter(|_| file.is_file()) else { return Ok(()) };
     if Archive::open(file).ok().and_then(|old| whole_key(&old)).is_some_and(|old_key| old_key != new_key) {
         bail!(
             "they have different service-account keys, so they are of different clusters; if that is intended, move the earlier one away"
