@@ -116,19 +116,17 @@ impl Provisioner {
         }
         let name = name_for(claim);
         let path = root.as_deref().unwrap_or(Path::new(SIMULATED)).join(&name);
-        // After a restore, the folder can have files that were written for another claim.
-        let has_files = root.is_some() && has_files(&path).await;
-        let policy = if has_files { "Retain" } else { class.reclaim_policy.as_deref().unwrap_or("Delete") };
-        let made = match plan::volume(claim, policy, node, &path) {
-            Ok(volume) => self
-                .make(root.as_deref(), &path)
-                .await
-                .map(|is_new| (volume, is_new))
-                .map_err(|error| error.to_string()),
-            Err(error) => Err(error),
-        };
-        let (volume, is_new) = match made {
-            Ok(made) => made,
+        let prepared = async {
+            // After a restore, the folder can have files that were written for another claim.
+            let had_files = root.is_some() && has_files(&path).await.map_err(|error| error.to_string())?;
+            let policy = if had_files { "Retain" } else { class.reclaim_policy.as_deref().unwrap_or("Delete") };
+            let volume = plan::volume(claim, policy, node, &path)?;
+            let is_new = self.make(root.as_deref(), &path).await.map_err(|error| error.to_string())?;
+            Ok::<_, String>((volume, is_new, had_files))
+        }
+        .await;
+        let (volume, is_new, had_files) = match prepared {
+            Ok(prepared) => prepared,
             Err(error) => {
                 let class = class.metadata.name.unwrap_or_default();
                 let message = format!("failed to provision volume with StorageClass {class:?}: {error}");
@@ -142,7 +140,7 @@ impl Provisioner {
             Ok(_) => {
                 let message = format!("Successfully provisioned volume {name}");
                 self.recorder.event(claim, Level::Normal, "ProvisioningSucceeded", message);
-                if has_files {
+                if had_files {
                     let message =
                         format!("the folder of volume {name} already had files, so its reclaim policy is Retain");
                     self.recorder.event(claim, Level::Warning, "VolumeNotEmpty", message);
@@ -240,9 +238,12 @@ impl Provisioner {
     }
 }
 
-async fn has_files(folder: &Path) -> bool {
-    let Ok(mut entries) = tokio::fs::read_dir(folder).await else { return false };
-    !matches!(entries.next_entry().await, Ok(None))
+/// False for a folder that is missing or empty.
+async fn has_files(folder: &Path) -> io::Result<bool> {
+    match tokio::fs::read_dir(folder).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        entries => Ok(entries?.next_entry().await?.is_some()),
+    }
 }
 
 /// True if the object does not exist.
@@ -337,6 +338,16 @@ mod tests {
             provision_in(root.path(), server.client()).await.0.unwrap();
             assert_eq!(server.get(VOLUME).unwrap()["spec"]["persistentVolumeReclaimPolicy"], policy);
         }
+    }
+
+    #[tokio::test]
+    async fn a_folder_that_cannot_be_read_does_not_count_as_empty() {
+        let root = tempfile::tempdir().unwrap();
+        let folder = root.path().join("folder");
+        assert!(!has_files(&folder).await.unwrap());
+        // Even root cannot open a link to itself.
+        std::os::unix::fs::symlink(&folder, &folder).unwrap();
+        has_files(&folder).await.unwrap_err();
     }
 
     #[tokio::test]
