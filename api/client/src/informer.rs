@@ -182,7 +182,7 @@ impl<K: Cached> Informer<K> {
 
     /// False if the informer counts as synced only because the server does not serve the kind. Objects may still be stored then. Check
     /// this before you read the index.
-    pub fn is_served(&self) -> bool {
+    pub fn is_kind_served(&self) -> bool {
         !self.shared.is_unserved.load(Ordering::SeqCst)
     }
 
@@ -213,7 +213,7 @@ impl<K: Cached> Informer<K> {
         self.shared.set_needs_list(true);
     }
 
-    /// Makes [`Self::is_served`] false until the next list, for tests.
+    /// Makes [`Self::is_kind_served`] false until the next list, for tests.
     pub fn switch_off(&self) {
         self.shared.is_unserved.store(true, Ordering::SeqCst);
     }
@@ -242,7 +242,7 @@ struct Shared<K> {
     is_listing: AtomicBool,
     /// See [`Informer::is_current`].
     needs_list: AtomicBool,
-    /// See [`Informer::is_served`].
+    /// See [`Informer::is_kind_served`].
     is_unserved: AtomicBool,
 }
 

@@ -156,7 +156,7 @@ impl Controller {
         let names = part_names(&key);
         // Read before the policy, which then has all changes before this position.
         let position = self.backlog.lock().position();
-        let is_served = self.policies.is_served();
+        let is_served = self.policies.is_kind_served();
         let Some(policy) = self.policies.index().get(&key) else {
             if !is_served {
                 tracing::warn!(%key, "NetworkPolicies are switched off; the last resolved form of this one stays in force");

@@ -298,7 +298,7 @@ impl Collector {
     }
 
     /// Removes the references to the owner from its dependents. Objects in other namespaces are skipped, because their users could
-    /// make the patch fail forever. Cluster-scoped ones are not: only administrators can change those.
+    /// make the patch fail forever. Cluster-scoped ones are not skipped.
     async fn orphan_dependents(&self, owner: &Node) -> Result<(), Error> {
         let own = owner.identity.uid.as_str();
         let mut dependents: Vec<Identity> = self

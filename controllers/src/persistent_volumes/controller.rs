@@ -137,7 +137,7 @@ impl Controller {
     async fn reconcile_claim(&self, claim: &Arc<PersistentVolumeClaim>) -> Result<(), kube::Error> {
         let informers = &self.context.informers;
         let needs_class = volumes::volume_name(claim).is_empty() && !volumes::class_of_claim(claim).is_empty();
-        if needs_class && !informers.storage_classes.is_served() {
+        if needs_class && !informers.storage_classes.is_kind_served() {
             // The class may require a wait for the first pod, and a binding cannot be undone.
             return Ok(());
         }

@@ -185,7 +185,7 @@ fn check_same_cluster(new: &Archive, file: &Path) -> Result<()> {
     let name = format!("{}/service-account.key", attached::PKI);
     let key = |archive: &Archive| Some(archive.files().ok()?.into_iter().find(|file| file.name == name)?.content);
     // A truncated key is a defect of its backup, and no sign of another cluster.
-    let whole_key = |archive: &Archive| key(archive).filter(|key| String::from_utf8_lossy(key).contains("-----END "));
+    let whole_key = |archive: &Archive| key(archive).filter(|key| !crate::pki::is_truncated(key));
     // Opening a FIFO would block.
     let Some(new_key) = whole_key(new).filter(|_| file.is_file()) else { return Ok(()) };
     if Archive::open(file).ok().and_then(|old| whole_key(&old)).is_some_and(|old_key| old_key != new_key) {

@@ -75,9 +75,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         Command::RotateCa { remove_old: true, .. } => {
             follow(&data_dir, Change::Finish, |progress| progress.is_none())?;
             println!("the old CAs of the API and the store are not trusted any more");
-            println!(
-                "save a backup now: earlier ones trust the old CAs, and so do servers that were removed but still run"
-            );
+            println!("save a backup now: earlier ones still trust the old CAs");
+            println!("stop all servers that were removed but still run: they trust the old CAs, too");
             println!("the front-proxy CA is unchanged; deploy/MACHINES.md explains how to replace it");
             println!("if keys have leaked, this is not enough: see \"Leaked keys of a server\" in deploy/MACHINES.md");
             Ok(())

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 /// Configuration file of the systemd service.
 pub(crate) const SERVICE_FILE: &str = "/etc/raftsman/config.toml";
 pub(crate) const AGENT_SERVICE_FILE: &str = "/etc/raftsman/agent.toml";
+/// Folder of the node's own containerd in a data directory.
+pub(crate) const CONTAINERD_FOLDER: &str = "node/containerd";
 
 /// The directory of `--data-dir`, or the [`existing`] one.
 ///

@@ -85,7 +85,7 @@ impl Pki {
     pub(crate) fn check_keys_are_complete(&self) -> Result<()> {
         for path in self.files()? {
             if path.extension().is_some_and(|extension| extension == "key")
-                && !files::read(&path)?.contains("-----END ")
+                && is_truncated(files::read(&path)?.as_bytes())
             {
                 bail!(
                     "{} is empty or truncated: copy it from a backup, or run `raftsman certificate renew` if it belongs to a \
@@ -269,3 +269,8 @@ fn new(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests;
+
+/// True if the content of a PEM file lacks the line that ends a key or certificate.
+pub(crate) fn is_truncated(pem: &[u8]) -> bool {
+    !String::from_utf8_lossy(pem).contains("-----END ")
+}

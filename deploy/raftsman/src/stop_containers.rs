@@ -1,6 +1,7 @@
 //! `raftsman stop-containers`: stops the containers of a server, which keep running when it stops, and unmounts their volumes.
 
 use crate::config::{PodNetwork, Settings};
+use crate::data_dir::CONTAINERD_FOLDER;
 use crate::server::{DEFAULT_LOG_FILTER, etcd};
 use crate::{agent, backup, data_dir, files, runtimes};
 use anyhow::{Context, Result, ensure};
@@ -15,7 +16,6 @@ use std::time::Duration;
 /// Time between two attempts to lock the data directory.
 const LOCK_PERIOD: Duration = Duration::from_millis(100);
 const LOCK_ATTEMPTS_MAX: usize = 50;
-const CONTAINERD_FOLDER: &str = "node/containerd";
 
 /// Flags of `raftsman stop-containers`.
 #[derive(Args)]

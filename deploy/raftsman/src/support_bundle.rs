@@ -81,7 +81,9 @@ fn sources(data_dir: &Path) -> Vec<Source> {
         }),
         source("logs/journal.log", |_| machine::journal()),
         source("logs/server.log", |dir| machine::log(&dir.join("server.log"))),
-        source("logs/containerd.log", |dir| machine::log(&dir.join("node/containerd/containerd.log"))),
+        source("logs/containerd.log", |dir| {
+            machine::log(&dir.join(data_dir::CONTAINERD_FOLDER).join("containerd.log"))
+        }),
         source("status.json", |dir| Ok(serde_json::to_string_pretty(&status::find(Some(dir))?.1)?)),
         source("members.json", |dir| {
             Ok(serde_json::to_string_pretty(&member::socket::request(dir, &member::Request::List)?)?)

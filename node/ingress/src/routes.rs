@@ -23,7 +23,7 @@ const ENTRY_PATH_BYTES_MAX: usize = 128;
 /// True if the Ingress has one of this proxy's classes, or none while no other controller is the default.
 pub fn is_served(ingress: &Ingress, classes: &Informer<IngressClass>) -> bool {
     // If the kind is switched off, the default is unknown.
-    let (are_known, classes) = (classes.is_served(), classes.index());
+    let (are_known, classes) = (classes.is_kind_served(), classes.index());
     let is_ours =
         |class: &IngressClass| class.spec.as_ref().and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER);
     let is_default = |class: &IngressClass| {

@@ -1,6 +1,6 @@
 //! Detects a member that was moved or copied to another address.
 //!
-//! It could still call the others and win an election. They could not reach such a leader, and a copy could lead beside its original.
+//! The others cannot reach it and give it no votes ([`super::processes`]). This check ends its start with an error that names the cause.
 
 use openraft::RaftLogReader;
 use std::net::SocketAddr;

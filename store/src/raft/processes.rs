@@ -3,8 +3,8 @@
 //! A copy has the id of its original. It gets no calls, because these go to the member's peer URLs, but it can campaign. If the original
 //! then votes for another candidate, the member counts twice, and a term has two leaders.
 //!
-//! So each start of a member gets a random process id, which is part of its greetings and of its requests for votes. A member votes only
-//! for the process that has responded to a greeting at the candidate's peer URLs.
+//! So each start of a member gets a process id: a random number, not the id of the operating system. It is part of its greetings and of
+//! its requests for votes. A member votes only for the process that has responded to a greeting at the candidate's peer URLs.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -83,7 +83,7 @@ pub(crate) fn check(files: &[AttachedFile]) -> Result<()> {
         if file.name.ends_with(ENCRYPTION_FILE) {
             EncryptionConfig::parse(&file.content).is_err()
         } else {
-            is_needed(&file.name) && !String::from_utf8_lossy(&file.content).contains("-----END ")
+            is_needed(&file.name) && crate::pki::is_truncated(&file.content)
         }
     };
     let required =

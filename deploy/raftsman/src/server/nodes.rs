@@ -42,7 +42,7 @@ pub(super) async fn check(mut config: Config) -> Config {
 /// Checks that the node's port is free before its first start. A kubelet may hold it, and the node would take over the kubelet's name and
 /// pods when the kubelet restarts. Later starts retry until the port is free.
 fn check_no_kubelet(config: &Config) -> Option<Finding> {
-    // An invalid file must end the server, which happens later.
+    // An invalid `--kubelet-config` is left to `start`, which ends the server. A finding would only disable the node.
     config.node.kubelet_config.as_deref().map(node::KubeletConfig::read).transpose().ok()?;
     (!root(config).exists()).then(|| crate::check::kubelet_port(config, Some(config.bind_address)))
 }
@@ -154,7 +154,7 @@ pub(crate) fn engine(config: &Config, peers: Peers) -> Result<Engine, node::Miss
     Ok(match &config.node.runtime_socket {
         Some(socket) => Engine::Socket(socket.clone()),
         None => Engine::Own {
-            directory: config.data_dir.join("node/containerd"),
+            directory: config.data_dir.join(crate::data_dir::CONTAINERD_FOLDER),
             tools: Tools::find()?,
             network: (config.node.pod_network != PodNetwork::Cni).then_some(peers),
             mirrors: config.node.mirrors.clone(),

@@ -149,6 +149,8 @@ impl Replica {
     }
 }
 
+/// The peer URLs at which the member `own` must listen; `None` if it is alone or removed.
+///
 /// A leader whose removal is not committed must still be reachable: it may be the only member that can be elected to complete it.
 fn urls_to_serve(own: u64, effective: &Membership, committed: &Membership) -> Option<Vec<String>> {
     let membership = if effective.get_node(&own).is_some() { effective } else { committed };
